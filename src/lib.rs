@@ -94,10 +94,12 @@ pub mod actors {
     pub mod node {
         //! Starting and stopping a node.
 
+        pub use conure_base::memory::{Demand, MemoryPlan};
         pub use conure_node::actors::node::{
-            Environment, LogOptions, Node, NodeError, NodeOptions, RaftTiming, Rules, Secret,
-            Seeds, StartOptions, StoreOptions, Threads, USUAL_CHECKPOINT_ENTRIES,
+            Environment, LogOptions, Node, NodeError, NodeOptions, RaftTiming, Replication, Rules,
+            Secret, Seeds, StartOptions, StoreOptions, Threads, USUAL_CHECKPOINT_ENTRIES,
         };
+        pub use conure_node::actors::replica::{ReplicaOptions, transport::ReplicaTransport};
     }
 
     pub mod messages {

@@ -166,7 +166,8 @@ pub(crate) type Put = (Key, Bytes, Option<u64>);
 
 impl Document {
     pub(crate) fn decode(document: &[u8]) -> Result<Document, String> {
-        let text = text::decode(document).map_err(|why| why.to_string())?;
+        let text = text::decode(document)
+            .or(Err("it is not UTF-8 text; save the file as UTF-8, without compression"))?;
         serde_json::from_str(&text).map_err(|error| {
             let message = error.to_string();
             let position = format!(" at line {} column {}", error.line(), error.column());

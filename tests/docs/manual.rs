@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use conure_base::config::{Cli, Config};
+use conure_base::memory::MemoryPlan;
 use conure_storage::storage::versions::{self, Versions};
 use conuredb::metrics::Metrics;
 use settings::WITHOUT_DEFAULT;
@@ -95,6 +96,7 @@ fn registered_metrics() -> BTreeSet<String> {
     // A metric family without samples is not exported.
     metrics.observe_request("kv", "GET", 200, Duration::ZERO);
     metrics.peers.observe_round_trip("node2", Duration::ZERO);
+    metrics.memory.show(&MemoryPlan::assumed());
     metrics.peers.set_lag("node2", 0);
     metrics.peers.set_full_peers([(2, "node2".to_owned())].into());
     metrics.peers.set_replica_lag("node2", Duration::ZERO);

@@ -2,7 +2,7 @@
 //! regression tests on any toolchain. The decoders, and descriptions of their inputs, are in `fuzz/src`.
 //!
 //! A failure names the decoder and prints the input in hexadecimal; `xxd -r -p` turns that into a corpus file.
-//! `CONURE_HOSTILE_SEED` repeats a run, and `CONURE_HOSTILE_INPUTS` sets the number of mutated inputs per decoder.
+//! `PROPTEST_RNG_SEED` is the seed, as for the property tests, and `CONURE_HOSTILE_INPUTS` sets the number of mutated inputs per decoder.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const MAX_INPUT_BYTES: usize = 1 << 14;
 fn decoders_survive_fuzz_corpus_and_mutations() {
     let from_env = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
     let inputs = from_env("CONURE_HOSTILE_INPUTS").unwrap_or(INPUTS);
-    let seed: u64 = from_env("CONURE_HOSTILE_SEED").unwrap_or_else(rand::random);
+    let seed: u64 = from_env("PROPTEST_RNG_SEED").unwrap_or_else(rand::random);
     println!("seed {seed}");
     for (name, decode) in DECODERS {
         // A spawned thread limits recursion to the stack size of the server's threads.

@@ -32,14 +32,15 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     async fn build(
         &self,
     ) -> Result<((), LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
-        let fixture = Fixture::new(&MemDisk::new(), 1 << 10);
+        let disk = MemDisk::new();
+        let kv = Kv::open(Arc::new(disk.clone()), StoreOptions::default()).unwrap();
+        let fixture = Fixture::new(&disk, 1 << 10);
         let options = LogOptions {
             segment_bytes: 64 << 10,
             max_payload_bytes: 16 << 10,
             ..LogOptions::default()
         };
         let (log, log_actor) = fixture.log_actor(options);
-        let kv = Kv::open(fixture.disk.clone(), StoreOptions::default()).unwrap();
         let storage = fixture.storage_actor(kv).start();
         let observers = LogObservers {
             read_ahead: ReadAheadSender { storage: storage.clone(), space: fixture.space },

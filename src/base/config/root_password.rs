@@ -17,14 +17,20 @@ impl Config {
         let Some(path) = self.root_password_file.clone() else { return Ok(()) };
         let origin = self.origin(KEY);
         #[allow(clippy::disallowed_methods, reason = "the user names the file")]
-        let lines =
+        let lines: std::io::Result<Vec<String>> =
             std::fs::File::open(&path).and_then(|file| password_file::lines(file).collect());
-        let lines: Vec<String> = lines.map_err(|source| ConfigError::Unreadable {
-            path: path.display().to_string(),
-            origin: format!("{KEY} ({origin})"),
-            source,
-        })?;
-        self.set_root_password(&lines.join("\n")).map_err(|problem| ConfigError::BadValue {
+        let problem = match lines {
+            Err(source) if source.raw_os_error().is_some() => {
+                let (path, origin) = (path.display().to_string(), format!("{KEY} ({origin})"));
+                return Err(ConfigError::Unreadable { path, origin, source });
+            }
+            Err(error) => format!("cannot be read: {error}"),
+            Ok(lines) => match self.set_root_password(&lines.join("\n")) {
+                Ok(()) => return Ok(()),
+                Err(problem) => problem.to_owned(),
+            },
+        };
+        Err(ConfigError::BadValue {
             key: KEY,
             origin,
             problem: format!("refers to {}, which {problem}", path.display()),

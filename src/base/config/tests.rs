@@ -187,6 +187,7 @@ fn invalid_value_reports_actual_and_expected() {
         ("limits: {max_value_bytes: 8MX}", "is 8MX, which is not a number with a unit such as KiB"),
         ("limits: {max_value_bytes: '8,5MiB'}", "is 8,5MiB, which is not a number with a unit"),
         ("limits: {max_value_bytes: '2048.5'}", "is 2048.5, which is not a non-negative integer"),
+        ("limits: {max_value_bytes: 0.5B}", "is 0.5B, which is not a non-negative integer"),
         ("limits: {max_value_bytes: 1TiB}", "is 1099511627776, outside the range"),
         ("limits: {max_value_bytes: 512Mi}", "is 536870912, outside the range"),
         ("limits: {max_value_bytes: 1.5 GB}", "is 1500000000, outside the range"),

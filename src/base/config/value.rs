@@ -89,7 +89,7 @@ pub(crate) fn size_or_zero<T: TryFrom<u64>>(
     size(raw, 0..=0).or_else(|_| size(raw, range))
 }
 
-/// Parses a size with an optional unit. Returns `None` if it does not begin with a digit, or is a fraction of a byte.
+/// Parses a size with an optional unit. Returns `None` if it does not begin with a digit, or is less than one byte without being 0.
 fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
     let is_digit = |character: char| character.is_ascii_digit();
     if !text.starts_with(is_digit) || text.ends_with(is_digit) {
@@ -97,7 +97,9 @@ fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
     }
     let invalid =
         |_| format!("is {text}, which is not a number with a unit such as KiB, MiB, GiB or TiB");
-    Ok(Some(text.parse::<ByteSize>().map_err(invalid)?.as_u64()))
+    let bytes = text.parse::<ByteSize>().map_err(invalid)?.as_u64();
+    // A size of 0 often means "no limit".
+    Ok(Some(bytes).filter(|bytes| *bytes > 0 || !text.contains(|it| matches!(it, '1'..='9'))))
 }
 
 pub(crate) fn duration(

@@ -33,7 +33,9 @@ pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send
     let first = (1..).zip(text.lines()).find(|(_, line)| !is_blank(line));
     let title = first.filter(|(_, line)| !line.contains([':', '{']));
     // Lines that were copied from a web page may have non-breaking spaces, which look like others.
-    let copied = (1..).zip(text.lines()).find(|(_, line)| line.contains('\u{a0}'));
+    let copied = (1..)
+        .zip(text.lines())
+        .find(|(_, line)| line.chars().take_while(|it| *it != '#').any(|it| it == '\u{a0}'));
     parsed.map_err(|error| match (copied, title) {
         (Some((number, _)), _) => {
             format!("{error}; replace the non-breaking space in line {number}").into()

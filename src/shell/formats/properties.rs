@@ -19,6 +19,9 @@ impl Reader for Properties {
     fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
         while let Some(line) = self.lines.next()? {
             let (number, line) = (self.lines.number, line.trim_start_matches(BLANKS));
+            if line.starts_with('\u{feff}') {
+                return Err(format!("line {number}: it starts with a byte-order mark; remove it"));
+            }
             if !line.is_empty() && !line.starts_with(['#', '!']) {
                 let entry = self.join(line).and_then(|text| parse_entry(&text));
                 let entry = entry.map_err(|why| format!("line {number}: {why}"))?;

@@ -4,9 +4,10 @@
 //! This does not apply to the values of keys, which are stored byte for byte.
 
 use std::borrow::Cow;
-use std::io::Read;
+use std::io::{self, Read};
 use std::time::Duration;
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 /// The error for bytes that are not text, such as Latin-1, gzip, or UTF-16 without a byte-order mark.
@@ -46,16 +47,47 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 ///
 /// Fails on an invalid byte, and on a NUL.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
     match text.find(|it| it == '\0' || is_malformed && it == char::REPLACEMENT_CHARACTER) {
         Some(at) => Err(NotText { line: text[..at].split('\n').count() as u64 }),
         None => Ok(text),
     }
 }
 
-/// Reads a file in one of the same encodings as UTF-8 without a mark. Other bytes pass unchanged, for its parser to judge.
+/// Reads a file in one of the same encodings as UTF-8 without a mark. Malformed UTF-16 is an error. Other bytes pass unchanged, for
+/// the file's parser to judge.
 pub fn decode_stream<R: Read>(source: R) -> impl Read + use<R> {
+    let source = ValidUtf16 { source, decoder: Some(UTF_8.new_decoder()) };
     DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
+}
+
+/// Fails at malformed UTF-16, which `encoding_rs_io` would silently replace with U+FFFD.
+struct ValidUtf16<R> {
+    source: R,
+    /// `None` once the input has ended, or is known not to be UTF-16.
+    decoder: Option<Decoder>,
+}
+
+impl<R: Read> Read for ValidUtf16<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let len = self.source.read(bytes)?;
+        let Some(mut decoder) = self.decoder.take() else { return Ok(len) };
+        let capacity = decoder.max_utf8_buffer_length_without_replacement(len);
+        let mut text = String::with_capacity(capacity.unwrap_or_default());
+        let (result, _) =
+            decoder.decode_to_string_without_replacement(&bytes[..len], &mut text, len == 0);
+        match (decoder.encoding() == UTF_8, result) {
+            (false, DecoderResult::Malformed(..)) => {
+                let problem = "it is UTF-16 that is cut off or mixed with other bytes; save it again as UTF-8";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+            }
+            (is_utf8, DecoderResult::InputEmpty) if len > 0 && (!is_utf8 || text.is_empty()) => {
+                self.decoder = Some(decoder);
+            }
+            _ => {}
+        }
+        Ok(len)
+    }
 }
 
 /// Strips surrounding whitespace, line breaks and byte-order marks from a name, path or secret.
@@ -125,6 +157,23 @@ mod tests {
         {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
             assert_eq!(std::io::read_to_string(decode_stream(&bytes[..])).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn stream_fails_at_malformed_utf16_and_passes_other_bytes() {
+        let read = |bytes: &[u8]| {
+            let mut read = Vec::new();
+            // The source delivers the mark in two pieces.
+            let source = bytes[..1].chain(&bytes[1..]);
+            decode_stream(source).read_to_end(&mut read).map(|_| read).map_err(|error| error.kind())
+        };
+        let long = [&b"\xff\xfe"[..], &b"a\0".repeat(100_000), b"b"].concat();
+        for bytes in [&b"\xff\xfea\0b"[..], b"\xfe\xff\xd8\0\0a", b"\xff\xfe\0\xd8", &long] {
+            assert_eq!(read(bytes), Err(io::ErrorKind::InvalidData));
+        }
+        for bytes in [&b"caf\xe9 \xff\xfe"[..], b"\xff", b"\xffa\0"] {
+            assert_eq!(read(bytes).as_deref(), Ok(bytes));
         }
     }
 

@@ -6,6 +6,9 @@
 use super::{FIRST_LEVEL, encode_level};
 use crate::types::{Level, NEWEST_LEVEL};
 
+/// The most that a level adds to the versions, so that each fits into a byte.
+const MAX_RAISED: u8 = u8::MAX - 3;
+
 /// The versions of the formats that hold a state.
 #[derive(Clone, Copy)]
 pub(crate) struct Formats {
@@ -29,7 +32,9 @@ impl Formats {
 
     /// Returns the versions in which a state of this level is written.
     pub(crate) const fn at(level: Level) -> Formats {
-        let raised = encode_level(level) as u8;
+        // A corrupt snapshot can name any level. Its versions must be higher than those that are read.
+        let raised = encode_level(level);
+        let raised = if raised > MAX_RAISED as u16 { MAX_RAISED } else { raised as u8 };
         Formats { store: 4 + raised as u32, stream: 3 + raised, backup: 1 + raised }
     }
 
@@ -50,5 +55,19 @@ pub(crate) fn lower_remainder_limit(format: u32) -> Option<usize> {
         ..8 => Some(0),
         8 => Some(1_680),
         9.. => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_unknown_level_has_unknown_versions() {
+        let newest = Formats::NEWEST;
+        for formats in (NEWEST_LEVEL + 1..=Level::MAX).map(Formats::at) {
+            assert!(formats.store > newest.store);
+            assert!(formats.stream > newest.stream && formats.backup > newest.backup);
+        }
     }
 }

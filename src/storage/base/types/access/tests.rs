@@ -66,7 +66,8 @@ fn tokens_end_by_expiry_eviction_or_password_change() {
     assert_eq!(user_of(&access, &[1; 32], 10), None);
     assert_eq!(user_of(&access, &[2; 32], u64::MAX), Some("ada"));
     for hash in 4..=MAX_TOKENS_OF_USER as u8 + 10 {
-        access.change(&token(hash, 90), 10).unwrap();
+        let rules = AccessRules { evicts_stored_tokens: true, ..AccessRules::CURRENT };
+        access.change_at(&token(hash, 90), 10, &rules).unwrap();
     }
     assert_eq!(access.tokens.len(), MAX_TOKENS_OF_USER);
     assert_eq!(user_of(&access, &[2; 32], 10), Some("ada"), "a non-expiring token is not evicted");
