@@ -20,7 +20,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a server may need for its verdict if a member hangs.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) const NO_REPORT: &str = "State unknown: the server has no health report. Select a node's HTTP API or its etcd port with --server.";
+pub(super) const NO_REPORT: &str = "State unknown: the server has no health report. Select a node's HTTP API or its etcd port with --server. A server before release 0.8 needs its own conuresh.";
 
 impl Session {
     /// Fails unless the current server is ready. With `live`, only checks that the server is running.

@@ -127,8 +127,8 @@ pub enum HandshakeError {
     Outgrown { who: String, version: Level, level: Level },
     /// The peer is older than the previous release.
     #[error(
-        "{who} uses protocol version {version}, which is older than release 0.8; upgrade all members to 0.8 first, \
-         or stop all of them and upgrade them together"
+        "{who} uses protocol version {version}, which is older than release 0.8; upgrade it. To keep a cluster of such a \
+         release serving, upgrade all members to 0.8 first"
     )]
     TooOld { who: String, version: Level },
     /// The caller has reached the wrong node: it knows the secret but expects a different incarnation or cluster.

@@ -21,10 +21,17 @@ pub fn first_line(file: impl Read) -> io::Result<String> {
 pub(super) fn lines(file: impl Read) -> impl Iterator<Item = io::Result<String>> {
     let lines = BufReader::with_capacity(1, text::decode_stream(file.take(MAX_BYTES))).split(b'\n');
     (1..).zip(lines).flat_map(|(line, bytes)| {
-        let not_text = |_| io::Error::other(NotText { line });
-        match bytes.and_then(|bytes| text::decode(&bytes).map(String::from).map_err(not_text)) {
+        // A password may contain a NUL, but one at its start shows UTF-16 without a byte-order mark.
+        let decode = |bytes: Vec<u8>| {
+            let text =
+                String::from_utf8(bytes).ok().filter(|it| !it.bytes().take(2).any(|it| it == 0));
+            text.ok_or_else(|| io::Error::other(NotText { line }))
+        };
+        match bytes.and_then(decode) {
             Ok(text) => Vec::from_iter(
-                text.split('\r').filter(|it| !it.trim().is_empty()).map(|it| Ok(it.to_owned())),
+                text.split('\r')
+                    .filter(|it| !text::trimmed(it).is_empty())
+                    .map(|it| Ok(it.to_owned())),
             ),
             Err(error) => vec![Err(error)],
         }
@@ -56,6 +63,11 @@ mod tests {
         {
             assert!(first_line(bytes).unwrap_err().to_string().contains(cause));
         }
+    }
+
+    #[test]
+    fn password_may_end_with_a_nul() {
+        assert_eq!(first_line(&b"secret\0\n"[..]).unwrap(), "secret\0");
     }
 
     #[test]

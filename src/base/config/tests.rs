@@ -188,6 +188,8 @@ fn invalid_value_reports_actual_and_expected() {
         ("limits: {max_value_bytes: '8,5MiB'}", "is 8,5MiB, which is not a number with a unit"),
         ("limits: {max_value_bytes: '2048.5'}", "is 2048.5, which is not a non-negative integer"),
         ("limits: {max_value_bytes: 0.5B}", "is 0.5B, which is not a non-negative integer"),
+        ("limits: {max_value_bytes: +1\u{a0}GiB}", "is 1073741824, outside the range"),
+        ("limits: {max_value_bytes: 16EiB}", "is 16EiB, which is too large"),
         ("limits: {max_value_bytes: 1TiB}", "is 1099511627776, outside the range"),
         ("limits: {max_value_bytes: 512Mi}", "is 536870912, outside the range"),
         ("limits: {max_value_bytes: 1.5 GB}", "is 1500000000, outside the range"),

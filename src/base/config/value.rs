@@ -91,6 +91,8 @@ pub(crate) fn size_or_zero<T: TryFrom<u64>>(
 
 /// Parses a size with an optional unit. Returns `None` if it does not begin with a digit, or is less than one byte without being 0.
 fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
+    // Text from a web page may have a non-breaking space before the unit.
+    let text = text.trim_prefix('+').replace(char::is_whitespace, " ");
     let is_digit = |character: char| character.is_ascii_digit();
     if !text.starts_with(is_digit) || text.ends_with(is_digit) {
         return Ok(text.parse().ok());
@@ -98,6 +100,9 @@ fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
     let invalid =
         |_| format!("is {text}, which is not a number with a unit such as KiB, MiB, GiB or TiB");
     let bytes = text.parse::<ByteSize>().map_err(invalid)?.as_u64();
+    if bytes == u64::MAX {
+        return Err(format!("is {text}, which is too large"));
+    }
     // A size of 0 often means "no limit".
     Ok(Some(bytes).filter(|bytes| *bytes > 0 || !text.contains(|it| matches!(it, '1'..='9'))))
 }
