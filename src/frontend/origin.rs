@@ -20,8 +20,8 @@ pub(crate) fn check<'a>(
         Some(site) => matches!(site, "same-origin" | "none"),
         None => origin.is_none_or(|origin| origin_matches_host(origin, header("host"))),
     };
-    let is_link = is_get && header("sec-fetch-mode") == Some("navigate");
-    match is_same_origin || is_link {
+    let is_link = || is_get && header("sec-fetch-mode") == Some("navigate");
+    match is_same_origin || is_link() {
         true => Ok(()),
         false => {
             let source = origin.unwrap_or("another site");

@@ -21,8 +21,11 @@ pub(crate) fn allowed(request: &HttpRequest, allowlist: &[WebOrigin]) -> Option<
 
 /// Refuses a cross-site request.
 pub(crate) fn check(request: &HttpRequest) -> Result<(), Problem> {
-    let header_value =
-        |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    // A lookup by a string would parse, copy and hash the name, for every request.
+    let header_value = |name: &str| {
+        let (_, value) = request.headers().iter().find(|(found, _)| found.as_str() == name)?;
+        Some(value.to_str().unwrap_or("?"))
+    };
     let is_get = [Method::GET, Method::HEAD].contains(request.method());
     let checked = frontend::origin::check(is_get, header_value).map_err(Problem::from);
     checked.map_err(|problem| problem.hint("to allow it, add its origin to http_origins, or make your proxy pass the Host header unchanged"))

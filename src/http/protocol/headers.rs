@@ -8,6 +8,8 @@
 //! (`If-None-Match`). A list is refused, since a log entry carries one condition. On GET, `If-None-Match` may list
 //! tags, as caches do, and applies to the requested representation.
 
+use std::fmt::NumBuffer;
+
 use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
@@ -48,8 +50,8 @@ pub(crate) fn etag(mod_revision: Revision) -> HeaderValue {
 /// Returns the entity tag of a record in the given representation.
 pub(crate) fn etag_for(mod_revision: Revision, representation: Representation) -> HeaderValue {
     let suffix = if representation == Representation::Json { JSON_TAG } else { "" };
-    let tag = HeaderValue::from_str(&format!("\"{mod_revision}{suffix}\""));
-    tag.expect("digits and letters in quotes are visible ASCII")
+    let tag = ["\"", mod_revision.format_into(&mut NumBuffer::new()), suffix, "\""].concat();
+    HeaderValue::try_from(tag).expect("digits and letters in quotes are visible ASCII")
 }
 
 /// Formats a TTL in the syntax of `ttl=`.

@@ -18,10 +18,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
-use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
-use actix_web::{HttpResponse, HttpResponseBuilder};
+use actix_web::http::{ConnectionType, StatusCode};
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -189,14 +189,16 @@ impl Reply {
         id_headers: [(HeaderName, HeaderValue); 2],
         unread: Unread,
     ) -> HttpResponse {
-        let mut response = HttpResponseBuilder::new(self.status);
-        for header in COMMON_HEADERS.into_iter().chain(self.headers).chain(id_headers) {
-            response.insert_header(header);
+        let body = Body { content: self.body, _hold: self.hold, _unread: unread };
+        let mut response = HttpResponse::with_body(self.status, BoxBody::new(body));
+        let head = response.head_mut();
+        for (name, value) in COMMON_HEADERS.into_iter().chain(self.headers).chain(id_headers) {
+            head.headers.insert(name, value);
         }
         if self.closes_connection {
-            response.force_close();
+            head.set_connection_type(ConnectionType::Close);
         }
-        response.body(Body { content: self.body, _hold: self.hold, _unread: unread })
+        response
     }
 }
 
