@@ -80,7 +80,9 @@ impl Terminal {
     /// Returns the screen contents, including the scrollback.
     pub fn screen(&self) -> String {
         let captured = self.tmux(&["capture-pane", "-p", "-J", "-S", "-500"]).stdout;
-        String::from_utf8_lossy(&captured).trim_end().to_owned()
+        // Cells that the line editor has erased are captured as spaces.
+        let screen = String::from_utf8_lossy(&captured);
+        Vec::from_iter(screen.trim_end().lines().map(str::trim_end)).join("\n")
     }
 
     /// Returns the screen contents with their colour escape sequences.
