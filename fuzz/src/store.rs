@@ -100,7 +100,7 @@ pub fn decode(input: &[u8]) {
     }
     let disk = MemDisk::from_contents(BTreeMap::from([(kv::FILE.to_string(), file)]));
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let _ = survey(&shared);
+    let _ = survey(&shared, &|_, _| {});
     if let Ok(kv) = Kv::open(shared, options()) {
         read_all(&kv.reader().snapshot());
     }

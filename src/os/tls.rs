@@ -19,7 +19,6 @@ mod source;
 mod trust;
 mod user;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,13 +74,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Loads the directory. Its certificate must be valid for all `hosts`, the names by which others reach this node.
-    pub fn open(dir: PathBuf, hosts: Vec<String>, node: &str) -> Result<Arc<Tls>, TlsError> {
-        Tls::open_with(TlsSource::in_directory(&dir), hosts, node, NodeCertificates::Rejected)
-    }
-
-    /// Like [`Tls::open`], with a policy for node certificates on client ports.
-    pub fn open_with(
+    /// Loads a node's files. Its certificate must be valid for all `hosts`, the names by which others reach this node.
+    pub fn open(
         source: TlsSource,
         hosts: Vec<String>,
         node: &str,
@@ -110,14 +104,9 @@ impl Tls {
         Ok(Arc::new(Tls { source, names, files, renewals, node_certificates, rejections }))
     }
 
-    /// Polls the certificate directory forever, and reloads the files when they change. The previous files stay in use
-    /// until the new ones are valid.
-    pub async fn follow(self: Arc<Tls>, metrics: Arc<Metrics>) {
-        Tls::follow_all(vec![self], metrics).await;
-    }
-
-    /// Like [`Tls::follow`], for a node with several certificates. The metrics show the one that expires first.
-    pub async fn follow_all(all: Vec<Arc<Tls>>, metrics: Arc<Metrics>) {
+    /// Polls the files of a node's certificates forever, and reloads them when they change. The previous files stay in use
+    /// until the new ones are valid. The metrics show the certificate that expires first.
+    pub async fn follow(all: Vec<Arc<Tls>>, metrics: Arc<Metrics>) {
         join_all(all.iter().map(|tls| tls.follow_among(&all, &metrics))).await;
     }
 

@@ -30,6 +30,7 @@ pub fn restore(world: &World, name: &str) -> Result<(), Box<dyn std::error::Erro
         Default::default(),
         &node,
         survivor.into_backup(node.now_ms),
+        restore::NO_PREDECESSORS,
     )?;
     Ok(())
 }

@@ -20,7 +20,7 @@ use super::values;
 use super::world::World;
 use conure_node::actors::messages::{Consistency, NotKept, RequestError, Watch};
 use conure_storage::storage::backup::file::Backup;
-use conure_storage::storage::backup::restore::restore;
+use conure_storage::storage::backup::restore::{NO_PREDECESSORS, restore};
 use conuredb::types::{
     Condition, Expiry, Key, KeyRange, Lifetime, Operation, Outcome, Record, Revision,
 };
@@ -62,8 +62,13 @@ impl BackupFile {
     /// Does what `conure-db restore` does on a machine with empty disks.
     pub fn restore_onto(&self, world: &World, name: &str) -> Result<(), String> {
         let disk = world.open_files(name).map_err(|error| error.to_string())?;
-        let restored =
-            restore(&disk, options(name, &[]).store, &new_node(world, name, name)?, &*self.bytes);
+        let restored = restore(
+            &disk,
+            options(name, &[]).store,
+            &new_node(world, name, name)?,
+            &*self.bytes,
+            NO_PREDECESSORS,
+        );
         let revision = restored.map_err(|error| error.to_string())?.revision;
         world.trace(format_args!("restored on {name} at revision {revision}"));
         Ok(())

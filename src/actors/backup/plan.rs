@@ -8,7 +8,7 @@ use super::names::{Point, TimelineId};
 use super::spans::Span;
 use crate::actors::messages::archive::{Target, format_time};
 use crate::storage::kv::clock_steps::{ClockStep, Reading, readings};
-use crate::types::{Compression, Revision};
+use crate::types::Revision;
 
 /// The number of readings of a time that are restored besides the earliest and the latest.
 const MAX_READINGS: usize = 3;
@@ -25,8 +25,6 @@ pub struct Plan {
     pub(super) is_partial: bool,
     /// The timelines whose objects must be encrypted.
     pub(super) encrypted: Vec<String>,
-    /// The form in which the values of the log are stored. Those of the snapshot keep theirs.
-    pub(super) compression: Compression,
 }
 
 /// A target that denotes one state.
@@ -86,7 +84,6 @@ impl Catalog {
             clock_steps: self.clock_steps.clone(),
             is_partial: self.is_partial,
             encrypted: encrypted.map(|it| it.id.to_string()).collect(),
-            compression: Compression::default(),
         })
     }
 

@@ -31,17 +31,14 @@ impl Plan {
         self.candidates[0].1.newest_snapshot().bytes()
     }
 
-    /// Sets how the values of the log are stored. By default they are compressed.
-    pub fn with_compression(self, compression: Compression) -> Plan {
-        Plan { compression, ..self }
-    }
-
-    /// Builds the state in a temporary file. `progress` receives the downloaded and the total bytes.
+    /// Builds the state in a temporary file, and stores the values of the log with `compression`; those of the snapshot keep their form.
+    /// `progress` receives the downloaded and the total bytes.
     pub async fn run(
         &self,
         archive: &Archive,
         disk: &Arc<dyn Disk>,
         options: &StoreOptions,
+        compression: Compression,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Rebuilt, ArchiveError> {
         let (done_bytes, total_bytes, saw_plaintext) = Default::default();
@@ -51,6 +48,7 @@ impl Plan {
             archive,
             disk,
             options,
+            compression,
             progress,
             encrypted,
             done_bytes,
@@ -108,6 +106,7 @@ struct Reader<'a> {
     archive: &'a Archive,
     disk: &'a Arc<dyn Disk>,
     options: &'a StoreOptions,
+    compression: Compression,
     progress: &'a dyn Fn(u64, u64),
     encrypted: Vec<String>,
     done_bytes: u64,
@@ -151,7 +150,7 @@ impl Reader<'_> {
             }
             warnings.push(error.to_string());
         };
-        replay.set_compression(self.plan.compression);
+        replay.set_compression(self.compression);
         match goal {
             Goal::Newest => {}
             Goal::Revision(revision) => replay.stop_at_revision(revision),

@@ -168,7 +168,7 @@ impl Restorer {
         let state = tokio::select! {
             biased;
             () = self.until_disk_fills() => return Err(ArchiveError::Refused("the disk has no room for a copy".into())),
-            rebuilt = plan.run(&self.archive, &self.disk, &self.scratch_options, &|_, _| {}) => rebuilt?.replay.state(),
+            rebuilt = plan.run(&self.archive, &self.disk, &self.scratch_options, Compression::default(), &|_, _| {}) => rebuilt?.replay.state(),
         };
         match state.replica()? {
             Some(replica) => Ok(replica.standing.vector.join(&replica.before.unwrap_or_default())),
@@ -219,7 +219,9 @@ impl Restorer {
     ) -> Result<Arc<dyn View>, ArchiveError> {
         let _permit = self.scratch.acquire().await;
         let report = |done, total| progress.send_modify(|bytes| *bytes = (done, total));
-        let rebuilt = plan.run(&self.archive, &self.disk, &self.scratch_options, &report).await?;
+        let rebuilt = plan
+            .run(&self.archive, &self.disk, &self.scratch_options, Compression::default(), &report)
+            .await?;
         rebuilt.check_unattended()?;
         let state = rebuilt.replay.state();
         Ok(ClockOffset::of(&state)?.view(Arc::new(PinnedView(state))))
@@ -240,8 +242,7 @@ impl Restorer {
         };
         let rebuilt = catalog
             .plan(Target::Newest, None)?
-            .with_compression(self.compression)
-            .run(&self.archive, &self.disk, &self.scratch_options, &report)
+            .run(&self.archive, &self.disk, &self.scratch_options, self.compression, &report)
             .await?;
         rebuilt.check_unattended()?;
         let Rebuilt { replay, cluster_id, .. } = rebuilt;

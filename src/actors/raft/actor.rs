@@ -302,6 +302,7 @@ impl Handler<Close> for RaftActor {
                 leadership::step_aside(
                     &shared.context,
                     &raft,
+                    &[],
                     Instant::now() + SHUTDOWN_TRANSFER_TIMEOUT,
                 )
                 .await;

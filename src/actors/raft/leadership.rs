@@ -87,13 +87,8 @@ pub(crate) async fn transfer_leadership(
 }
 
 /// Returns the best successor among the other voters that responded recently: the fittest, and then the most up-to-date.
-/// `None` if there is none or this node is not the leader.
-pub(super) fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
-    best_successor_avoiding(context, raft, &[])
-}
-
-/// Like [`best_successor`], but chooses one of `stopping` only if there is no other.
-fn best_successor_avoiding(context: &Context, raft: &Raft, stopping: &[NodeId]) -> Option<Member> {
+/// It is one of `stopping` only if there is no other. `None` if there is none or this node is not the leader.
+fn best_successor(context: &Context, raft: &Raft, stopping: &[NodeId]) -> Option<Member> {
     let metrics = raft.metrics().borrow_watched().clone();
     let replication = metrics.replication.as_ref()?;
     members(&metrics.membership_config)
@@ -114,17 +109,13 @@ fn best_successor_avoiding(context: &Context, raft: &Raft, stopping: &[NodeId]) 
 }
 
 /// Transfers leadership to the best successor. Does nothing if there is none or this node is not the leader.
-pub(crate) async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
-    step_aside_avoiding(context, raft, &[], deadline).await;
-}
-
-pub(crate) async fn step_aside_avoiding(
+pub(crate) async fn step_aside(
     context: &Context,
     raft: &Raft,
     stopping: &[NodeId],
     deadline: Instant,
 ) {
-    let Some(best) = best_successor_avoiding(context, raft, stopping) else { return };
+    let Some(best) = best_successor(context, raft, stopping) else { return };
     match transfer_leadership(context, raft, &best, deadline).await {
         Ok(()) => log::info!("transferred leadership to {}", best.name),
         Err(RequestError::OutcomeUnknown { reason }) => log::warn!("{reason}"),

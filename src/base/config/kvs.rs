@@ -89,13 +89,8 @@ impl KvsConfig {
         }
     }
 
-    /// Parses the text of a file. Missing keys keep their defaults.
-    pub fn parse(path: &str, text: &str, hostname: &str) -> Result<KvsConfig, ConfigErrors> {
-        Self::parse_with_users_file(path, text, hostname).map(|(config, _)| config)
-    }
-
-    /// Like [`KvsConfig::parse`], and also returns the value of `users_file`.
-    pub fn parse_with_users_file(
+    /// Parses the text of a file, and also returns its `users_file`. Missing keys keep their defaults.
+    pub fn parse(
         path: &str,
         text: &str,
         hostname: &str,

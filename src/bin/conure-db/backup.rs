@@ -16,7 +16,7 @@ use conure_node::actors::raft::members::bootstrap::membership_of_one;
 use conure_node::actors::raft::members::recover::encode_predecessors;
 use conure_storage::storage::TreeId;
 use conure_storage::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
-use conure_storage::storage::backup::restore::{NewNode, Predecessors, RestoreError, restore_with};
+use conure_storage::storage::backup::restore::{NewNode, Predecessors, RestoreError, restore};
 use conure_storage::storage::bolt::read::{BoltError, GZIP_MAGIC};
 use conure_storage::storage::encryption::Keyring;
 use conure_storage::storage::encryption::stream::{self, Decryptor};
@@ -218,7 +218,7 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
         }
         let disk = open_target(&args.data_dir, &keys)?;
         let node = new_node(&args.node_id)?;
-        match restore_with(
+        match restore(
             &disk,
             StoreOptions::default(),
             &node,

@@ -8,9 +8,7 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use conure_node::actors::raft::members::directory::find_fault;
 use conure_shell::shell::Progress;
-use conure_storage::storage::inspect::survey::{
-    Finding, StoreSurvey, Survey, survey_with_progress,
-};
+use conure_storage::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey};
 use conuredb::types::LogId;
 use serde_json::{Value, json};
 
@@ -67,8 +65,7 @@ fn survey_node(dir: &DataDir) -> Result<Survey, Box<dyn Error>> {
     let survey_at = |directory: &Path| -> Result<Survey, Box<dyn Error>> {
         let disk = open_stopped(directory, &keys)?;
         let bar = Progress::new("check", Some(0));
-        let mut survey =
-            survey_with_progress(&disk, &|done, total| bar.set_with_total(done, total))?;
+        let mut survey = survey(&disk, &|done, total| bar.set_with_total(done, total))?;
         // The survey describes corrupt files in more detail.
         if survey.findings.is_empty() {
             survey.findings.extend(find_fault(disk)?);

@@ -283,7 +283,7 @@ impl Member {
 
         let Certificates { client, peer, .. } = self.certificates;
         let certificates = client.into_iter().chain(peer).collect();
-        actix::spawn(Tls::follow_all(certificates, running.metrics.clone()));
+        actix::spawn(Tls::follow(certificates, running.metrics.clone()));
         if let Some(kept) = self.kept_revisions {
             actix::spawn(compaction::run(running.node.gateway(), kept));
         }

@@ -97,11 +97,7 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
     let environment = Environment::of_process().map_err(|errors| errors.to_string())?;
     let text = read(args)?;
     let parse = |default_name: &str| {
-        let parsed = KvsConfig::parse_with_users_file(
-            path,
-            text.as_deref().unwrap_or_default(),
-            default_name,
-        );
+        let parsed = KvsConfig::parse(path, text.as_deref().unwrap_or_default(), default_name);
         parsed.map_err(|errors| errors.to_string())
     };
     let (mut file, warnings) =

@@ -121,7 +121,7 @@ pub fn open_tls(config: &Config, is_eventual: bool) -> Result<Option<Arc<Tls>>, 
     } else {
         NodeCertificates::Rejected
     };
-    let tls = Tls::open_with(source, hosts, &config.node_id, node_certificates);
+    let tls = Tls::open(source, hosts, &config.node_id, node_certificates);
     tls.map(Some).map_err(|error| format!("{setting}: {error}"))
 }
 

@@ -167,11 +167,10 @@ pub async fn restore(
     let rebuilt = async {
         let (plan, bar) =
             (catalog.plan(target, args.timeline.as_deref())?, Progress::new("restore", Some(0)));
-        plan.with_compression(compression)
-            .run(&archive, &disk, &StoreOptions::default(), &|done, total| {
-                bar.set_with_total(done, total)
-            })
-            .await
+        plan.run(&archive, &disk, &StoreOptions::default(), compression, &|done, total| {
+            bar.set_with_total(done, total)
+        })
+        .await
     };
     let Rebuilt { replay, cluster_id, mut warnings, is_unauthenticated, .. } = match rebuilt.await {
         Err(error @ ArchiveError::Corrupt(_)) => {
@@ -191,9 +190,8 @@ pub async fn restore(
         warnings.push(format!("the backup ends at {end}; if the cluster wrote between then and {target}, those writes are missing"));
     }
     warnings.iter().for_each(|warning| eprintln!("conure-db: warning: {warning}"));
-    let restored = directory
-        .fill_with(replay, cluster_id, args.predecessors())
-        .map_err(Failure::cannot_open)?;
+    let restored =
+        directory.fill(replay, cluster_id, args.predecessors()).map_err(Failure::cannot_open)?;
     out.write_all(describe_restore(args, &node, &restored, Some(text)).as_bytes())?;
     Ok(Verdict::Intact)
 }

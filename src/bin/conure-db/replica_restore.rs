@@ -8,7 +8,7 @@ use conure_base::config::Config;
 use conure_node::actors::backup::Archive;
 use conure_node::actors::messages::archive::Target;
 use conure_node::actors::node::StoreOptions;
-use conure_storage::storage::backup::restore::NewDirectory;
+use conure_storage::storage::backup::restore::{NO_PREDECESSORS, NewDirectory};
 use conure_storage::storage::identity::{Identity, Standing};
 use conure_storage::storage::kv;
 use conuredb::os::seeds::HttpSeeds;
@@ -71,10 +71,11 @@ async fn restore(
     let node = new_node(&config.node_id).map_err(|_| "cannot encode the membership")?;
     let (plan, directory) =
         (catalog.plan(Target::Newest, None)?, NewDirectory::create(&setup.disk, &node)?);
-    let plan = plan.with_compression(config.compression);
-    let rebuilt = plan.run(archive, &setup.disk, &StoreOptions::default(), &|_, _| {}).await?;
+    let rebuilt = plan
+        .run(archive, &setup.disk, &StoreOptions::default(), config.compression, &|_, _| {})
+        .await?;
     rebuilt.check_unattended()?;
-    let restored = directory.fill(rebuilt.replay, rebuilt.cluster_id)?;
+    let restored = directory.fill(rebuilt.replay, rebuilt.cluster_id, NO_PREDECESSORS)?;
     log::info!("restored revision {} from {}", restored.about.revision, archive.location);
     Ok(())
 }

@@ -184,7 +184,7 @@ impl RunningNode {
         probes.stop().await;
 
         if let Some(tls) = &setup.tls {
-            actix::spawn(tls.clone().follow(metrics.clone()));
+            actix::spawn(Tls::follow(vec![tls.clone()], metrics.clone()));
         }
         let has_open_port = !config.client_cert_auth && ports.iter().any(|port| port.is_open);
         let mut options = http::HttpOptions {

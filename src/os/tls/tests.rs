@@ -104,7 +104,12 @@ fn directory(ca: &str, certificate: &str, key: &str) -> TempDir {
 }
 
 fn open(home: &Path) -> Result<Arc<Tls>, String> {
-    let opened = Tls::open(home.to_owned(), vec!["127.0.0.1".to_owned()], "node1");
+    let opened = Tls::open(
+        TlsSource::in_directory(home),
+        vec!["127.0.0.1".to_owned()],
+        "node1",
+        NodeCertificates::Rejected,
+    );
     opened.map_err(|error| error.to_string())
 }
 

@@ -39,6 +39,9 @@ use crate::types::{ClusterId, NodeId, Revision};
 /// Derives the encoded list of the clusters that a new one replaces, if any, from the backup's state and cluster.
 pub type Predecessors<'a> = &'a dyn Fn(&KvSnapshot, ClusterId) -> io::Result<Option<Vec<u8>>>;
 
+/// The [`Predecessors`] of a cluster that replaces none.
+pub const NO_PREDECESSORS: Predecessors<'static> = &|_, _| Ok(None);
+
 /// The identity of the restored node.
 #[derive(Debug, Clone)]
 pub struct NewNode {
@@ -82,18 +85,9 @@ pub enum RestoreError {
     Directory { directory: String, source: io::Error },
 }
 
-/// Restores a backup into an empty directory. After an error the directory is empty again.
+/// Restores a backup into an empty directory, and records the clusters that the new one replaces, if any. After an error the directory
+/// is empty again.
 pub fn restore(
-    disk: &Arc<dyn Disk>,
-    options: StoreOptions,
-    node: &NewNode,
-    backup: impl Read,
-) -> Result<Restored, RestoreError> {
-    restore_with(disk, options, node, backup, &|_, _| Ok(None))
-}
-
-/// Like [`restore`], and records the encoded list of the clusters that the new one replaces, which depends on the backup.
-pub fn restore_with(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
@@ -134,13 +128,9 @@ impl<'a> NewDirectory<'a> {
         NewDirectory::begin(disk, node)
     }
 
-    /// Completes the directory with a state of the cluster `origin` that was replayed in it.
-    pub fn fill(self, replay: Replay, origin: ClusterId) -> Result<Restored, RestoreError> {
-        self.fill_with(replay, origin, &|_, _| Ok(None))
-    }
-
-    /// Like [`NewDirectory::fill`], and records the clusters that the new one replaces.
-    pub fn fill_with(
+    /// Completes the directory with a state of the cluster `origin` that was replayed in it, and records the clusters that
+    /// the new one replaces, if any.
+    pub fn fill(
         self,
         replay: Replay,
         origin: ClusterId,

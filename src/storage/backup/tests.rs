@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::Export;
 use super::file::{Backup, BackupError, verify};
 use super::replay::Replay;
-use super::restore::{NewNode, RestoreError, Restored, restore};
+use super::restore::{NO_PREDECESSORS, NewNode, RestoreError, Restored, restore};
 use crate::storage::disk::{Disk, MemDisk, PowerCut};
 use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::layout::{self, KvMetadata};
@@ -74,7 +74,7 @@ fn new_node() -> NewNode {
 
 fn restore_on(disk: &MemDisk, backup: &[u8]) -> Result<Restored, RestoreError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, OPTIONS, &new_node(), backup)
+    restore(&disk, OPTIONS, &new_node(), backup, NO_PREDECESSORS)
 }
 
 fn identity_status(disk: &MemDisk) -> Option<Standing> {

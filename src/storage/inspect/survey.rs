@@ -77,16 +77,8 @@ impl StoreSurvey {
     }
 }
 
-/// Checks everything in the directory.
-pub fn survey(disk: &Arc<dyn Disk>) -> Result<Survey, SurveyError> {
-    survey_with_progress(disk, &|_, _| {})
-}
-
-/// Works like [`survey`]. `progress` receives the bytes of the store that were read, and an estimate of their total.
-pub fn survey_with_progress(
-    disk: &Arc<dyn Disk>,
-    progress: &dyn Fn(u64, u64),
-) -> Result<Survey, SurveyError> {
+/// Checks everything in the directory. `progress` receives the bytes of the store that were read, and an estimate of their total.
+pub fn survey(disk: &Arc<dyn Disk>, progress: &dyn Fn(u64, u64)) -> Result<Survey, SurveyError> {
     let names = disk.list().map_err(SurveyError::Directory)?;
     let mut survey =
         Survey { log: log::survey(&**disk).map_err(SurveyError::Log)?, ..Survey::default() };

@@ -215,7 +215,7 @@ fn interrupted_truncation_passes_offline_check() {
                 checkpoint(&mut store).is_ok()
             });
         let disk = disk.crash(PowerCut::KeepAll);
-        let survey = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap();
+        let survey = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &|_, _| {}).unwrap();
         assert!(survey.findings.is_empty(), "call {calls}: {:?}", survey.findings);
         if is_done {
             assert!(disk.contents()[FILE].len() < len, "the file was not truncated");

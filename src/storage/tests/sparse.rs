@@ -140,7 +140,7 @@ fn store_of_two_terabytes_is_written_near_its_end_reopened_and_checked() {
     }
     assert_eq!(store.check().unwrap().entries, 501);
     drop(store);
-    let survey = survey(&disk).unwrap();
+    let survey = survey(&disk, &|_, _| {}).unwrap();
     assert!(
         survey.findings.is_empty() && survey.store.unwrap().file_bytes > FILE_BYTES,
         "{:?}",

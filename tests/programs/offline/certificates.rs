@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
@@ -16,7 +17,7 @@ use x509_parser::oid_registry::{
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use conuredb::os::tls::Tls;
+use conuredb::os::tls::{NodeCertificates, Tls, TlsError, TlsSource};
 
 fn run_cert(home: &TempDir, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
@@ -27,6 +28,11 @@ fn run_cert(home: &TempDir, arguments: &[&str]) -> Output {
 fn cert(home: &TempDir, arguments: &[&str]) {
     let output = run_cert(home, arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn open_node1(certs: &Path) -> Result<Arc<Tls>, TlsError> {
+    let source = TlsSource::in_directory(&certs.join("node1"));
+    Tls::open(source, vec!["localhost".into()], "node1", NodeCertificates::Rejected)
 }
 
 fn pem(path: &Path) -> Pem {
@@ -78,7 +84,7 @@ fn p384_ca_renews_and_revokes() {
         cert(&home, arguments);
         let algorithms = algorithms(&certs.join("node1/tls.crt"));
         assert_eq!(algorithms, (OID_EC_P256, OID_SIG_ECDSA_WITH_SHA384));
-        let opened = Tls::open(certs.join("node1"), vec!["localhost".into()], "node1");
+        let opened = open_node1(&certs);
         opened.expect("a certificate that the CA has signed");
     }
     cert(&home, &["revoke", "node1"]);
@@ -86,7 +92,7 @@ fn p384_ca_renews_and_revokes() {
     let (_, list) = CertificateRevocationList::from_der(&list.contents).unwrap();
     assert_eq!(list.signature_algorithm.algorithm, OID_SIG_ECDSA_WITH_SHA384);
     fs::copy(certs.join("crl.pem"), certs.join("node1/crl.pem")).unwrap();
-    let refused = Tls::open(certs.join("node1"), vec!["localhost".into()], "node1");
+    let refused = open_node1(&certs);
     assert!(refused.is_err_and(|why| why.to_string().contains("revoked")));
 }
 

@@ -54,7 +54,7 @@ impl Restores {
         let (disk, store): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), options("", &[]).store);
         let rebuilt = async {
             let plan = self.archive.catalog_for(target, timeline).await?.plan(target, timeline)?;
-            plan.run(&self.archive, &disk, &store, &|_, _| {}).await
+            plan.run(&self.archive, &disk, &store, Default::default(), &|_, _| {}).await
         };
         let state = match rebuilt.await {
             Ok(rebuilt) => rebuilt.replay.state(),

@@ -143,7 +143,7 @@ async fn campaign_as_last_leader(context: Arc<Context>, raft: Arc<RaftHandle>) {
 }
 
 async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
-    let Some(successor) = best_successor(context, raft) else { return };
+    let Some(successor) = best_successor(context, raft, &[]) else { return };
     // A new leader first waits for the followers to report their disks.
     let knows_disks = context.led_for() >= context.timing.election_timeout_min;
     let progress =
@@ -152,7 +152,7 @@ async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
     if own.yields_to(Fitness::of_member(context, successor.node_id), knows_disks && has_caught_up) {
         let condition = if own == Fitness::Full { "is full" } else { "has stalled" };
         log::warn!("the leader's disk {condition}; transferring leadership to {}", successor.name);
-        step_aside(context, raft, Instant::now() + context.timing.contact_timeout()).await;
+        step_aside(context, raft, &[], Instant::now() + context.timing.contact_timeout()).await;
     }
 }
 

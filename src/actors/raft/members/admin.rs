@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::context::Context;
-use crate::actors::raft::leadership::{step_aside_avoiding, transfer_leadership};
+use crate::actors::raft::leadership::{step_aside, transfer_leadership};
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::replay::unapplied_members;
@@ -352,7 +352,7 @@ impl Admin {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
-        step_aside_avoiding(&self.context, &raft, &self.stopping_members().await, deadline).await;
+        step_aside(&self.context, &raft, &self.stopping_members().await, deadline).await;
         match self.leads() {
             true => Err(RequestError::NotReady {
                 reason: "no other voter could take over leadership".into(),

@@ -24,7 +24,7 @@ use crate::actors::raft::replay::decode_into;
 use crate::actors::raft::state_machine::stored_membership;
 use crate::actors::raft::types::members;
 use crate::storage::backup::file::Backup;
-use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore_with};
+use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore};
 use crate::storage::disk::{Disk, OverlayDisk};
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
@@ -231,7 +231,7 @@ impl Survivor {
     ///
     /// Fails like [`crate::storage::backup::restore::restore`].
     pub fn recover(self, disk: &Arc<dyn Disk>, node: &NewNode) -> Result<Restored, RestoreError> {
-        restore_with(
+        restore(
             disk,
             StoreOptions::default(),
             node,

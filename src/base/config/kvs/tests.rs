@@ -4,7 +4,9 @@ use super::*;
 
 fn read(text: &str) -> Result<KvsConfig, String> {
     let text = crate::text::decode(text.as_bytes()).unwrap();
-    KvsConfig::parse("node1.yaml", &text, "host.lan").map_err(|errors| errors.to_string())
+    KvsConfig::parse("node1.yaml", &text, "host.lan")
+        .map(|(config, _)| config)
+        .map_err(|errors| errors.to_string())
 }
 
 /// An example from the documentation of KVS, the Go store with which this mode is compatible.

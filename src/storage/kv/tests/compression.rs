@@ -353,7 +353,7 @@ fn value_that_cannot_be_decoded_is_corruption() {
         assert!(applying.kv.reader().damage().is_some());
 
         let affected = |disk: MemDisk| {
-            let findings = survey(&(Arc::new(disk) as Arc<dyn Disk>)).unwrap().findings;
+            let findings = survey(&(Arc::new(disk) as Arc<dyn Disk>), &|_, _| {}).unwrap().findings;
             Vec::from_iter(
                 findings.into_iter().filter_map(|it| it.tree).map(|(tree, keys)| (tree, keys.low)),
             )

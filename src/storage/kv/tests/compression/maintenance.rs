@@ -61,7 +61,7 @@ fn recover_from_corrupt_dictionary(setting: Compression) {
     let offset = disk.contents()[crate::storage::kv::FILE].windows(64).position(|it| it == middle);
     disk.flip_bit(crate::storage::kv::FILE, offset.unwrap() as u64, 0);
 
-    let findings = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap().findings;
+    let findings = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &|_, _| {}).unwrap().findings;
     std::assert_matches!(&findings[..], [it] if it.problem.contains("so 2000 values"));
     let mut driver = Driver { kv: open(&disk), next_index: driver.next_index };
     driver.kv.set_compression(setting);

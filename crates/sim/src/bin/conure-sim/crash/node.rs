@@ -112,7 +112,7 @@ pub fn offline_check(disk: &MemDisk) -> Result<Vec<Finding>, Failure> {
     if !names.iter().any(|name| name == FILE) {
         return Ok(Vec::new()); // the node never started
     }
-    let findings = survey(disk)?.findings;
+    let findings = survey(disk, &|_, _| {})?.findings;
     Store::open(disk, FILE, store::OPTIONS)?.check()?;
     Ok(findings)
 }
