@@ -107,7 +107,9 @@ async fn correct_members(operator: &Operator) -> Result<(), String> {
         let is_outside = !status.cluster_id.is_some() && operator.settings(name).is_learner
             || status.cluster_id.is_some() && reports("not yet received a membership");
         // A node without a cluster quotes the last answer to its request to join, and that may come from a removed node.
-        let is_removed = reports("removed")
+        // One that is "being removed" only drains, and must keep its restart for after the removal.
+        let names_removal = |it: &String| it.contains("removed") && !it.contains("being removed");
+        let is_removed = status.not_ready.iter().any(names_removal)
             && (status.cluster_id.is_some() || reports("cannot rejoin automatically"));
         if is_removed {
             operator.removals.check(operator, name)?;
