@@ -5,6 +5,7 @@
 //! archives.rs  finds and unpacks the files of released versions
 //! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
 //! tails.rs     an old cluster whose members have different uncommitted entries
+//! clock.rs     the log clock of an old store at its first start
 //! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
 //! embedding.rs the example of release 0.8 that embeds a node, compiled against the current library
@@ -17,6 +18,8 @@
 //! by default. `.ci/run upgrade` builds it from git history and runs these tests.
 
 mod archives;
+#[cfg(not(feature = "rocksdb"))]
+mod clock;
 mod embedding;
 mod kvs;
 mod rolling;
