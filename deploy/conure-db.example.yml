@@ -278,6 +278,8 @@ membership:
 
   # Whether a removed node requests to rejoin the next time it starts.
   #rejoin: false
+  # How long an empty node listens for the call of an existing store before it creates one.
+  #listen_time: 2s
 
 backup:
   # The shortest time between two uploads.

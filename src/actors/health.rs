@@ -9,6 +9,7 @@
 //! ```
 
 mod cluster;
+mod history;
 mod outsider;
 mod prediction;
 mod problems;
@@ -31,9 +32,11 @@ use super::raft::outlook;
 use super::raft::report::Report;
 use super::raft::survey::Survey;
 use crate::actors::messages::RequestError;
+use crate::actors::raft::context::DIVERGED;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
-use crate::types::{Access, MemberAttributes, NodeId};
+use crate::storage::kv::terms::Terms;
+use crate::types::{Access, MemberAttributes, NodeId, Revision};
 
 /// The time for which the periodic checks of other replicas reuse this node's test of its disks.
 const REPORT_REUSE: Duration = Duration::from_secs(4);
@@ -114,8 +117,10 @@ impl Diagnostics for NodeDiagnostics {
             self.context.root_password.is_some() && self.access.borrow().users.is_empty();
         match self.context.not_ready.backlog() {
             _ if awaits_root => Backlog::Everything,
-            // A node without a cluster has nothing to hide.
-            Backlog::Everything if !has_cluster => Backlog::Nothing,
+            // A node that waits for a cluster refuses requests with the reason.
+            Backlog::Everything if !has_cluster && !self.context.first_start.is_deciding() => {
+                Backlog::Nothing
+            }
             _ if !takes_part && !self.access.borrow().is_open() => Backlog::Endless,
             Backlog::Nothing | Backlog::Entries if *self.is_access_delayed.borrow() => {
                 Backlog::AccessChange
@@ -134,6 +139,14 @@ impl Diagnostics for NodeDiagnostics {
 
     fn set_changed_files(&self, settings: &[&'static str]) {
         *self.context.restart.changed_files.lock() = settings.to_vec();
+    }
+
+    fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError> {
+        if self.context.identity.borrow().standing == Standing::Diverged {
+            return Err(RequestError::NotReady { reason: DIVERGED.into() });
+        }
+        let terms = self.context.histories.applied_terms();
+        terms.map_err(|error| RequestError::Storage { detail: error.to_string() })
     }
 
     fn storage(&self) -> StorageState {

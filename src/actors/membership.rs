@@ -10,6 +10,7 @@
 //! * The leader admits members that were added before they started (`reservations.rs`).
 //! * A node refuses requests if nodes that belong with it serve another cluster (`split_cluster.rs`).
 //! * A recovered cluster replaces the old one, whose members stop (`succession.rs`).
+//! * A clone stops, and so does a member with another history than its leader (`divergence.rs`).
 //! * The voters change only after a quorum check (`quorum.rs`).
 //!
 //! The leader handles a join as follows:
@@ -30,6 +31,7 @@ pub mod autopilot;
 mod changes;
 mod contact;
 pub(crate) mod discovery;
+mod divergence;
 mod join_requests;
 mod monitor;
 mod quorum;
@@ -66,7 +68,7 @@ use super::messages::{Join, Member, Remove, RequestError, Transfer};
 use super::peer::handshake::PeerInfo;
 use super::raft::members::admin::Admin;
 use super::raft::members::bootstrap::BootstrapCluster;
-use super::raft::members::removal::NoteRemoval;
+use super::raft::members::removal::Exclude;
 use crate::env::Random;
 use crate::types::AskedBy;
 
@@ -107,7 +109,7 @@ pub struct MembershipActor {
     shared: Shared,
     random: Arc<dyn Random>,
     bootstrap: Recipient<BootstrapCluster>,
-    removal: Recipient<NoteRemoval>,
+    exclusion: Recipient<Exclude>,
     /// `None` while the checks of a tick are running.
     checks: Option<PeriodicChecks>,
     access: Option<admission::AccessRules>,
@@ -147,7 +149,7 @@ struct PeriodicChecks {
 impl MembershipActor {
     pub fn new(
         admin: Admin,
-        removal: Recipient<NoteRemoval>,
+        exclusion: Recipient<Exclude>,
         bootstrap: Recipient<BootstrapCluster>,
         options: MembershipOptions,
         seeds: Arc<dyn Seeds>,
@@ -173,7 +175,7 @@ impl MembershipActor {
             shared,
             random,
             bootstrap,
-            removal,
+            exclusion,
             checks: Some(PeriodicChecks {
                 etcd_url: options.etcd_url,
                 listed_name: options.listed_name,
@@ -270,8 +272,14 @@ impl Actor for MembershipActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
+        if !self.shared.admin.has_cluster() {
+            self.tick(ctx);
+        }
         if !self.shared.admin.context().is_eventual() {
-            ctx.spawn(self.shared.clone().watch_for_removal(self.removal.clone()).into_actor(self));
+            let (shared, exclusion) = (|| self.shared.clone(), || self.exclusion.clone());
+            ctx.spawn(shared().watch_for_removal(exclusion()).into_actor(self));
+            ctx.spawn(shared().watch_for_fork(exclusion()).into_actor(self));
+            ctx.spawn(shared().watch_for_original(exclusion()).into_actor(self));
         }
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
         match self.succession.take() {

@@ -39,7 +39,7 @@ use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
-use crate::config::Timeouts;
+use crate::config::{LISTEN_TIME, Timeouts};
 use crate::memory::MemoryPlan;
 use crate::protections::Protections;
 use crate::storage::encryption::Keyring;
@@ -114,6 +114,8 @@ pub struct StartOptions {
     pub scrub_bytes_per_second: u64,
     /// Whether the node keeps the metric `conuredb_cluster_health` current.
     pub checks_health: bool,
+    /// The time for which an empty node listens for the call of an existing store before it creates one. Requests wait meanwhile.
+    pub listen_time: Duration,
     /// The longest time for which the node drains before it stops or is removed.
     pub drain_timeout: Duration,
     /// The budgets of the process. The sizes in [`NodeOptions`] are not taken from it.
@@ -145,6 +147,7 @@ impl StartOptions {
             has_fixed_history_bytes: false,
             scrub_bytes_per_second: 0,
             checks_health: false,
+            listen_time: LISTEN_TIME,
             drain_timeout: Timeouts::default().drain,
             memory,
             protection: Protection::default(),

@@ -21,10 +21,12 @@
 //! | `leave` | Leaving after a handover, and removing other members |
 //! | `queries` | Health reports and relayed requests |
 //! | `lifecycle` | The changes of this node's state |
+//! | `first_start` | The wait of an empty node for a store or a backup |
 //! | `waiting` | Publishing whom this node waits for |
 //! | `sync` | The rule that ends the initial sync |
 //! | `stream` | Streaming local writes to the members |
 //! | `anti_entropy` | Anti-entropy scans and full resync |
+//! | `outdated` | Holding back the writes of a returning node that may undo deletes |
 //! | `chunk_size` | The adaptive chunk size of those scans |
 //! | `full_disk` | Taking only deletes while the disk is full |
 //! | `gc` | Tombstone garbage collection |
@@ -38,6 +40,7 @@ mod address;
 mod anti_entropy;
 mod call_back;
 mod chunk_size;
+mod first_start;
 mod full_disk;
 mod gc;
 mod heartbeat;
@@ -47,6 +50,7 @@ mod leave;
 mod lifecycle;
 mod membership;
 mod observe;
+mod outdated;
 mod outgoing;
 mod peers;
 mod queries;
@@ -72,6 +76,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::leave::Departure;
 use self::lifecycle::Lifecycle;
+use self::outdated::OutdatedWrites;
 use self::peers::Peers;
 use self::transport::ReplicaTransport;
 use self::warnings::Warnings;
@@ -146,6 +151,10 @@ pub struct ReplicaEnvironment {
     pub relay_handler: HandlerSlot,
     /// The disk on which the periodic checks keep their position.
     pub disk: Arc<dyn Disk>,
+    /// The time for which an empty node listens for the call of a store.
+    pub listen_time: Duration,
+    /// Whether the node is empty and has a backup location that is not known to be empty too.
+    pub may_have_backup: watch::Receiver<bool>,
 }
 
 /// The actor that replicates an eventually consistent store between its members.
@@ -163,6 +172,7 @@ struct Core {
     wakeups: Wakeups,
     lifecycle: Lifecycle,
     departure: Departure,
+    outdated: OutdatedWrites,
     warnings: Warnings,
     /// The creation time of this node's data directory.
     joined_ms: Cell<u64>,
@@ -196,6 +206,7 @@ impl ReplicaActor {
             wakeups: Wakeups::default(),
             lifecycle: Lifecycle::default(),
             departure: Departure::default(),
+            outdated: OutdatedWrites::default(),
             warnings: Warnings::default(),
             joined_ms: Cell::new(started_ms),
             raft_cluster_id: Cell::new(None),
@@ -223,6 +234,7 @@ impl Core {
             core().run_heartbeats(),
             core().run_seed_discovery(),
             core().run_lifecycle(),
+            core().run_first_start(),
             core().run_address_updates(),
             core().stream(),
             core().run_anti_entropy(),

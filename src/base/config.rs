@@ -247,7 +247,12 @@ pub struct MembershipSettings {
     pub replace_damaged: bool,
     /// Whether a removed node requests to rejoin when it is restarted.
     pub rejoin: bool,
+    /// The time for which an empty node listens for the call of an existing store before it creates one.
+    pub listen_time: Duration,
 }
+
+/// The default of [`MembershipSettings::listen_time`]. A running member calls each of its peers more often.
+pub const LISTEN_TIME: Duration = Duration::from_secs(2);
 
 impl Default for Config {
     fn default() -> Config {
@@ -330,6 +335,7 @@ impl Default for Config {
                 odd_voters: false,
                 replace_damaged: true,
                 rejoin: false,
+                listen_time: LISTEN_TIME,
             },
             origins: BTreeMap::new(),
             warnings: Vec::new(),

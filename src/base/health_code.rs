@@ -10,6 +10,7 @@ use crate::api::health::HealthProblem;
 pub enum HealthCode {
     Alarm,
     BackupFailing,
+    BackupForked,
     BackupLocationMismatch,
     BackupNotRunning,
     BackupRetentionFailing,
@@ -27,6 +28,7 @@ pub enum HealthCode {
     EncryptionKeyMismatch,
     EvenVoters,
     FrequentElections,
+    HistoryDiverged,
     LeaderStalled,
     LimitReached,
     LinkDown,

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! retry: 1000               the delay before a browser reconnects
-//! id: 41                    the start position: after revision 41
+//! id: 9f3c.41               the start position: after revision 41
 //!
 //! event: put
 //! data: {"key":"a","value":"1","mod_revision":42,"create_revision":42,"version":1}
-//! id: 42
+//! id: 9f3c.42
 //!
 //! : heartbeat               after 15 s without events; its id reports the progress
-//! id: 57
+//! id: 9f3c.57
 //! ```
 //!
 //! A client resumes by sending `id` back as `Last-Event-ID`, so an `id` appears only where a watch can resume: on the
@@ -36,7 +36,7 @@ use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 
 pub(crate) use self::outage::Outages;
-use self::position::Position;
+use self::position::{Position, Positions};
 use self::stream::EventStream;
 use super::contract::parameters;
 use super::error::{Code, HandlerResult, Problem};
@@ -46,7 +46,7 @@ use super::protocol::reply::Reply;
 use super::protocol::target::Params;
 use super::{State, node, scan};
 use crate::frontend::stall_timeout::StallTimeout;
-use crate::types::{ClusterId, Key, KeyRange, Revision};
+use crate::types::{ClusterId, Key, KeyRange, LeadershipId, Revision};
 use conure_node::actors::messages::Watch;
 use conure_node::actors::messages::replica::{Origin, OriginHistory};
 
@@ -87,12 +87,12 @@ pub(crate) async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let watching = watching.map_err(|error| Problem::from_node(error, request))?;
     let (revision, position) = (watching.revision, watching.next - 1);
     if let Some(last) = last_position.filter(|_| origin.is_none())
-        && !verify_store(last.revision, watched_cluster, &params, state).await?
+        && !verify_store(last, watched_cluster, &params, state).await?
     {
         return Ok(ended_stream("this node has no leader, and has not reached the position", last));
     }
     let cluster_id = if origin.is_none() { cluster_id(position, state).await } else { None };
-    let events = EventStream::new(watching, origin, range, permit, state);
+    let events = EventStream::new(watching, Positions::new(origin, state), range, permit, state);
     Ok(stream_reply(events, revision, cluster_id))
 }
 
@@ -144,12 +144,12 @@ async fn has_reached(revision: Revision, state: &State) -> Option<bool> {
 
 /// Fails if the position `last` is from a store that this one has replaced. Returns false if the node cannot tell yet.
 async fn verify_store(
-    last: Revision,
+    position: Position,
     watched_cluster: Option<ClusterId>,
     params: &Params,
     state: &State,
 ) -> Result<bool, Problem> {
-    let node = (state.gateway.state)();
+    let (node, last) = ((state.gateway.state)(), position.revision);
     // All stores are empty at revision 1.
     if last <= 1 || !node.cluster_id.is_some() {
         return Ok(node.cluster_id.is_some());
@@ -157,16 +157,25 @@ async fn verify_store(
     let is_other_cluster = watched_cluster.is_some_and(|id| id != node.cluster_id);
     // Browsers do not send the ID, and a data directory that was rolled back keeps it. But only `from_revision` can
     // put a position ahead of its cluster.
-    let was_reached =
-        watched_cluster.is_some() || start_revision(None, params)?.is_none_or(|from| from <= last);
+    let was_reached = position.origin.is_some()
+        || watched_cluster.is_some()
+        || start_revision(None, params)?.is_none_or(|from| from <= last);
     let is_same = if is_other_cluster || !was_reached {
         Some(!is_other_cluster)
     } else {
         has_reached(last, state).await
     };
+    let is_same = match is_same {
+        // A leadership that has begun at the position may not have arrived here yet.
+        Some(true) if !is_in_local_history(position, None, state)? => {
+            let is_current = node.has_leader && node::catch_up(state).await.is_ok();
+            is_current.then_some(is_in_local_history(position, None, state)?)
+        }
+        is_same => is_same,
+    };
     if is_same == Some(false) {
         let detail = "Last-Event-ID: this position is from another store; the one at this address was recreated or \
-            restored. Read the keys again, and watch from the revision after that read";
+            restored, or has gone back to an older state. Read the keys again, and watch from the revision after that read";
         return Err(Problem::new(Code::RevisionTrimmed, detail));
     }
     Ok(is_same.is_some())
@@ -202,8 +211,7 @@ fn parse_last_event_id(request: &HttpRequest) -> Result<Option<Position>, Proble
     };
     let last = last.to_str().ok().and_then(|last| last.parse::<Position>().ok());
     last.filter(|last| last.revision < Revision::MAX).map(Some).ok_or_else(|| {
-        let detail =
-            "Last-Event-ID: must be the id of an event from this stream, which is a revision";
+        let detail = "Last-Event-ID: must be the id of an event from this stream, or a revision";
         Problem::new(Code::BadParameter, detail)
     })
 }
@@ -234,15 +242,23 @@ fn start_revision(
     Ok(last_position.map(|last| last.revision + 1).or(from))
 }
 
-fn is_in_local_history(last: Position, origins: Option<&OriginHistory>) -> bool {
-    match (origins, last.origin) {
-        (Some(origins), Some(origin)) => origins.has(origin, last.revision),
-        (origins, origin) => origins.is_none() && origin.is_none(),
+/// Returns whether a position belongs to the history of this node, as far as it says which that is. `origins` are those of an
+/// eventually consistent node.
+fn is_in_local_history(
+    last: Position,
+    origins: Option<&OriginHistory>,
+    state: &State,
+) -> Result<bool, Problem> {
+    let Some(origin) = last.origin else { return Ok(origins.is_none()) };
+    if let Some(origins) = origins {
+        return Ok(origins.has(Origin::from_number(origin), last.revision));
     }
+    let (terms, _) = state.gateway.diagnostics.terms().map_err(Problem::without_request)?;
+    Ok(terms.includes(LeadershipId(origin), last.revision))
 }
 
-/// Returns the node's current origin (the ID of this run of a KVS node), or `None` on a Raft node, whose positions have
-/// no origin. Fails if `last_position` does not belong to this node's history.
+/// Returns the node's current origin (the ID of this run of a KVS node), or `None` on a Raft node. Fails if
+/// `last_position` does not belong to the history of a KVS node.
 async fn current_origin(
     last_position: Option<Position>,
     request: &HttpRequest,
@@ -250,8 +266,12 @@ async fn current_origin(
 ) -> Result<Option<Origin>, Problem> {
     let origins = node::origins(state).await;
     let origins = origins.map_err(|error| Problem::from_node(error, request))?;
-    match last_position.is_none_or(|last| is_in_local_history(last, origins.as_ref())) {
-        true => Ok(origins.map(|OriginHistory { present: current, .. }| current)),
+    let Some(origins) = origins else {
+        // This refuses a node that has diverged from its cluster.
+        return state.gateway.diagnostics.terms().map(|_| None).map_err(Problem::without_request);
+    };
+    match last_position.map_or(Ok(true), |last| is_in_local_history(last, Some(&origins), state))? {
+        true => Ok(Some(origins.present)),
         false => Err(Problem::new(
             Code::RevisionTrimmed,
             "Last-Event-ID: this position is not from this node's history. Each node of an eventually \

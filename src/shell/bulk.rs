@@ -20,7 +20,7 @@ use super::print;
 use super::progress::Progress;
 use super::run::Session;
 use crate::api::cluster::CompressionStatus;
-use crate::client::{ReadOptions, Scan};
+use crate::client::Scan;
 
 /// Interval for polling the progress of a compaction.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,37 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WRITE_BUFFER_BYTES: usize = 64 * 1024;
 
 impl Session {
-    pub(super) async fn backup(
-        &self,
-        file: FileArg,
-        read: ReadOptions,
-        is_plain: bool,
-    ) -> Result<(), Failure> {
-        let mut backup = match is_plain {
-            true => self.client.plain_backup(read).await?,
-            false => self.client.backup(read).await?,
-        };
-        let (file, mut out) = open_output(file).await?;
-        if file == FileArg::Stdio && self.is_terminal {
-            let message = "a backup is binary data, which is not written to a terminal; give a file name, or redirect the output";
-            return Err(Failure::Extra(message.to_owned()));
-        }
-        let (progress, mut len_bytes) = (Progress::new("backup", None), 0);
-        while let Some(chunk) = backup.chunk().await? {
-            out.write_all(&chunk).map_err(|why| out.to_failure(why))?;
-            len_bytes += chunk.len() as u64;
-            progress.set(len_bytes);
-        }
-        out.finish()?;
-        drop(progress);
-        let revision = backup.revision;
-        self.print_summary(
-            &file,
-            || format!("OK revision {revision}, {len_bytes} bytes in {file}"),
-            || json!({ "revision": revision, "bytes": len_bytes }),
-        )
-    }
-
     pub(super) async fn export(
         &self,
         prefix: Vec<u8>,
@@ -123,7 +92,7 @@ impl Session {
     }
 
     /// Prints the summary of a command, on standard error if the data went to standard output.
-    fn print_summary(
+    pub(super) fn print_summary(
         &self,
         file: &FileArg,
         text: impl FnOnce() -> String,
@@ -202,7 +171,7 @@ fn check_recompression(
 
 /// Opens the output on a separate thread: opening a named pipe blocks until it has a reader, and Ctrl-C must be able to
 /// interrupt that.
-async fn open_output(file: FileArg) -> Result<(FileArg, OutFile), Failure> {
+pub(super) async fn open_output(file: FileArg) -> Result<(FileArg, OutFile), Failure> {
     let opened = tokio::task::spawn_blocking(move || {
         let file = file.detect_stdout();
         let out = OutFile::create(&file)?;

@@ -153,11 +153,7 @@ pub enum Command {
     Undo(super::undo::UndoOptions),
     UndoKey(super::undo::key::UndoKeyOptions),
     /// Saves a backup of the whole store.
-    Backup {
-        is_plain: bool,
-        file: FileArg,
-        read: ReadOptions,
-    },
+    Backup(super::backup::BackupOptions),
     /// Writes keys as JSON lines.
     Export {
         prefix: Vec<u8>,
@@ -274,4 +270,23 @@ pub(crate) fn parse(words: Vec<Word>) -> Result<Option<Command>, UsageError> {
         return Ok(Some(Command::Help(Some(spec.name))));
     }
     parse_fn(&mut args).map(Some)
+}
+
+impl Command {
+    /// Returns whether the command only prints, and may print without end.
+    pub(crate) fn is_listing(&self) -> bool {
+        matches!(
+            self,
+            Command::Scan { .. }
+                | Command::Usage { .. }
+                | Command::History { .. }
+                | Command::Diff { .. }
+                | Command::Watch(_)
+                | Command::WatchWithInitialKeys(_)
+                | Command::Observe { .. }
+                | Command::Lease(Lease::Show(_) | Lease::List)
+                | Command::Top { .. }
+                | Command::TopBy(_)
+        )
+    }
 }

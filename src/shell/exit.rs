@@ -81,6 +81,8 @@ pub enum Failure {
         "{failure}; all lines before line {line} were imported: resume with --from-line {line}"
     )]
     ImportStopped { line: u64, failure: Box<Failure> },
+    #[error("the output was closed, so this command and the rest of the script were not run")]
+    ScriptCutOff,
     #[error("cannot write the output: {0}")]
     Output(#[source] io::Error),
     #[error("cannot start threads: {0}")]

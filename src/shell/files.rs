@@ -9,7 +9,7 @@ mod input;
 mod out;
 
 use std::fs::{DirBuilder, OpenOptions, Permissions};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::io::{self, BufRead, ErrorKind, IsTerminal, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -46,9 +46,29 @@ fn read_bounded(reader: impl Read, what: &str) -> Result<io::Result<Bytes>, Fail
     }
 }
 
-/// Writes a value to a file, replacing its contents. A new file is readable only by its owner.
+/// Writes a value to a file, and replaces a regular one atomically. A new file is readable only by its owner.
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file for the value")]
 pub(crate) fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
+    let (target, is_special) =
+        (FileArg::File(path.to_owned()).detect_stdout(), path.exists() && !path.is_file());
+    if target != FileArg::Stdio && !is_special {
+        let replaced = OutFile::create(&target).and_then(|mut out| {
+            out.write_all(value).map_err(|why| out.to_failure(why))?;
+            out.finish()
+        });
+        // A file that is mounted by itself, or lies in a directory of another user, can only be overwritten.
+        let is_fixed = |kind| {
+            matches!(
+                kind,
+                ErrorKind::PermissionDenied
+                    | ErrorKind::ReadOnlyFilesystem
+                    | ErrorKind::ResourceBusy
+            )
+        };
+        if !matches!(&replaced, Err(Failure::File { source, .. }) if is_fixed(source.kind())) {
+            return replaced;
+        }
+    }
     let to_failure = |source| Failure::File { doing: "write", path: path.to_owned(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
     let write = |mut file: std::fs::File| {

@@ -45,6 +45,7 @@ use self::signals::signal;
 use crate::client::Client;
 
 mod access;
+pub mod backup;
 mod bulk;
 pub mod columns;
 mod command;
@@ -146,7 +147,7 @@ impl Shell<'_> {
     pub fn lines(self, exit_on_error: bool) -> ExitCode {
         let mut session = self.session(Mode::Pipe);
         let mut script = Script::new(io::stdin().lock());
-        let mut first_failure = None;
+        let (mut first_failure, mut is_output_closed) = (None, false);
         loop {
             let input = match script.next() {
                 Ok(None) => break,
@@ -159,6 +160,9 @@ impl Shell<'_> {
             let mut format = self.output;
             match self.parse(input.words).and_then(|invocation| match invocation {
                 Some(Invocation { action: Action::BuiltIn(Command::Exit), .. }) => Ok(true),
+                Some(_) if is_output_closed || session.is_output_closed() => {
+                    Err(Failure::ScriptCutOff)
+                }
                 Some(invocation) => {
                     format = invocation.output.or(format);
                     self.runtime.block_on(session.execute(invocation)).map(|()| false)
@@ -167,15 +171,14 @@ impl Shell<'_> {
             }) {
                 Ok(false) => {}
                 Ok(true) => break,
-                // Nothing reads the output any more, so the remaining commands are pointless.
-                Err(failure) if failure.is_broken_pipe() => break,
+                Err(failure) if failure.is_broken_pipe() => is_output_closed = true,
                 Err(failure) => {
                     print::failure(&failure, Some(input.line), format);
                     let code = failure.exit_code();
-                    if exit_on_error {
+                    let code = *first_failure.get_or_insert(code);
+                    if exit_on_error || matches!(failure, Failure::ScriptCutOff) {
                         return code;
                     }
-                    first_failure.get_or_insert(code);
                 }
             }
         }

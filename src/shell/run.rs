@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -52,6 +52,9 @@ pub(crate) struct Session {
     pub(super) import_resume_line: Arc<AtomicU64>,
     /// The random source for generated passwords.
     pub(super) random: fn() -> u128,
+    /// Whether the current command ends when nothing reads its output. Others run to their end, so that the exit status is theirs.
+    is_listing: bool,
+    is_output_closed: AtomicBool,
 }
 
 impl Session {
@@ -77,6 +80,8 @@ impl Session {
             output: default_output,
             import_resume_line,
             random,
+            is_listing: false,
+            is_output_closed: AtomicBool::new(false),
         }
     }
 
@@ -138,7 +143,7 @@ impl Session {
                     | Command::CheckRestartOrder { .. }
                     | Command::Top { .. }
                     | Command::TopBy(_)
-                    | Command::Backup { .. }
+                    | Command::Backup(_)
                     | Command::Export { .. }
                     | Command::Compact { .. }
                     | Command::LogLevel(None)
@@ -167,6 +172,8 @@ impl Session {
 
     /// Runs a command and prints its result in the requested format.
     pub(crate) async fn execute(&mut self, invocation: Invocation) -> Result<(), Failure> {
+        self.is_listing =
+            matches!(&invocation.action, Action::BuiltIn(command) if command.is_listing());
         self.output = invocation.output.unwrap_or(self.default_output);
         match invocation.action {
             // These draw the whole screen, and show the members that do not respond.
@@ -290,7 +297,7 @@ impl Session {
             }
             Command::Undo(options) => self.undo(&options).await,
             Command::UndoKey(options) => self.undo_key(&options).await,
-            Command::Backup { file, read, is_plain } => self.backup(file, read, is_plain).await,
+            Command::Backup(options) => self.backup(options).await,
             Command::Export { prefix, file, writer, is_misnamed } => {
                 if is_misnamed {
                     print::note(&format!(
@@ -394,6 +401,16 @@ impl Session {
         let escaped = self.is_terminal.then(|| print::for_terminal(bytes));
         let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
         let mut out = io::stdout().lock();
-        out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::Output)
+        match out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::Output) {
+            Err(failure) if failure.is_broken_pipe() && !self.is_listing => {
+                self.is_output_closed.store(true, Ordering::Relaxed);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    pub(crate) fn is_output_closed(&self) -> bool {
+        self.is_output_closed.load(Ordering::Relaxed)
     }
 }

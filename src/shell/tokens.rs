@@ -36,11 +36,21 @@ pub fn save(servers: &[String], token: Option<&str>) -> Result<(), Failure> {
         let message = "cannot save the token: HOME is not set; create a token with `token new USER` and pass it in CONURE_TOKEN";
         return if token.is_none() { Ok(()) } else { Err(Failure::Extra(message.to_owned())) };
     };
-    let others = read().into_iter().filter(|(server, _)| !servers.contains(server));
-    let updated = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
-    let text: String =
-        others.chain(updated).map(|(server, token)| format!("{server} {token}\n")).collect();
-    let written: io::Result<()> =
-        files::make_private(&path).and_then(|()| std::fs::write(&path, text));
+    let update = || {
+        files::make_private(&path)?;
+        // The file itself is replaced, so concurrent logins lock its directory.
+        let lock = std::fs::File::open(path.parent().unwrap_or(&path))?;
+        lock.lock()?;
+        let others = read().into_iter().filter(|(server, _)| !servers.contains(server));
+        let updated = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
+        let text: String =
+            others.chain(updated).map(|(server, token)| format!("{server} {token}\n")).collect();
+        conure_storage::storage::disk::replace_path(
+            &std::fs::canonicalize(&path)?,
+            text.as_bytes(),
+            0o600,
+        )
+    };
+    let written: io::Result<()> = update();
     written.map_err(|source| Failure::File { doing: "write", path, source })
 }

@@ -44,16 +44,22 @@ pub enum Standing {
     Resetting = 3,
     /// A backup is being restored here and may be incomplete; no node may run on the directory.
     Restoring = 4,
-    /// Lost log entries that it had acknowledged, as detected by its leader. It no longer participates in consensus.
+    /// Is an outdated copy: it lacks entries that its incarnation has acknowledged, or another node runs as that incarnation. It no
+    /// longer participates in consensus.
     LogRegressed = 5,
     /// Found that its data is corrupt and cannot continue. It waits to be replaced by a new incarnation.
     Damaged = 6,
+    /// Has entries that contradict those of its cluster's leader. It no longer participates, and never discards its files.
+    Diverged = 7,
 }
 
 impl Standing {
     /// Returns whether a node with this status may participate in consensus.
     pub fn takes_part(self) -> bool {
-        !matches!(self, Standing::Removed | Standing::LogRegressed | Standing::Damaged)
+        !matches!(
+            self,
+            Standing::Removed | Standing::LogRegressed | Standing::Damaged | Standing::Diverged
+        )
     }
 }
 
@@ -184,6 +190,7 @@ fn decode(bytes: &[u8], file: &str) -> Result<Identity, IdentityError> {
         4 => Standing::Restoring,
         5 => Standing::LogRegressed,
         6 => Standing::Damaged,
+        7 => Standing::Diverged,
         _ => return Err(corrupt("unknown node status")),
     };
     let name_len = u16::from_le_bytes(array(field(10..12)?)) as usize;

@@ -36,6 +36,7 @@
 //! * `replica`: eventually consistent stores, in which each record carries version metadata (a stamp).
 //! * `access`: users and permissions.
 //! * `etcd`: cluster information for clients of etcd's API.
+//! * `terms`: the start of each term, by which members compare their histories.
 //! * `level`: the protocol level, which gates everything that an older release could not read.
 
 mod access;
@@ -71,6 +72,7 @@ pub mod replica;
 mod retention;
 mod revision_times;
 mod sessions;
+pub mod terms;
 #[cfg(test)]
 mod tests;
 mod time_window;
@@ -99,6 +101,7 @@ pub(crate) use self::history::is_history_entry;
 pub use self::layout::BadBytes;
 use self::replica::Replica;
 use self::retention::Policy;
+pub(in crate::storage) use self::revision_times::FORKED_AT;
 pub use self::tombstones::TombstoneScan;
 use self::tombstones::Tombstones;
 pub use self::usage::{Measurement, Usage};
@@ -112,8 +115,8 @@ use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
 use super::store::{StoreOptions, StoreStats};
 use crate::types::{
-    Access, AuthorizedOperation, Caller, Command, EtcdState, LogId, NodeId, Operation, Retention,
-    Revision,
+    Access, AuthorizedOperation, Caller, Command, EtcdState, LeadershipId, LogId, NodeId,
+    Operation, Retention, Revision,
 };
 
 /// The name of the store's file.
@@ -170,6 +173,8 @@ pub struct Entry {
 pub enum Payload {
     /// The no-op entry that a new leader appends first.
     Blank,
+    /// The same entry from [`crate::types::since::LEADERSHIP_IDS`] on.
+    Opening(LeadershipId),
     /// A membership change. The store keeps the latest `entry` as opaque bytes, and interprets only the incarnations in
     /// `members`.
     Membership {

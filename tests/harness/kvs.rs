@@ -76,6 +76,7 @@ impl KvsNodes {
         command
             .env_clear()
             .envs(conure_harness::node::worker_environment())
+            .envs([conure_harness::node::NO_LISTENING])
             .current_dir(self.work_dir.path())
             .stderr(log)
             .arg(format!("node{id}.yaml"));

@@ -339,6 +339,11 @@ impl Client {
         Client { is_eventual: true, ..self }
     }
 
+    /// Returns whether this client was made by [`Client::eventual`].
+    pub fn is_eventual(&self) -> bool {
+        self.is_eventual
+    }
+
     /// Returns the timeout of one operation, including all retries.
     pub fn timeout(&self) -> Duration {
         self.shared.options.timeout

@@ -362,12 +362,18 @@ impl Drop for NodeProcess {
 }
 
 /// Returns a command for one of the project's binaries, with a cleared environment so that it inherits no settings.
-/// The only exception is [`worker_environment`].
+/// The only exceptions are [`worker_environment`] and [`NO_LISTENING`].
 pub fn clean_command(path: &Path) -> Command {
     let mut command = command_without_settings(path);
     command.envs(worker_environment().filter(|_| supports_flag(path, "--workers")));
+    if supports_flag(path, "--open") {
+        command.envs([NO_LISTENING]);
+    }
     command
 }
+
+/// The variable with which a new node creates its store at once. A test of the first start removes it.
+pub const NO_LISTENING: (&str, &str) = ("CONURE_MEMBERSHIP__LISTEN_TIME", "0s");
 
 /// Returns the variable that sets a node's number of workers, if the tests run with `CONUREDB_TEST_WORKERS`.
 pub fn worker_environment() -> Option<(&'static str, String)> {

@@ -28,6 +28,8 @@ exemptions! {
     SUPERSEDED = "exempt_superseded", "guides/lost-quorum.md#when-lost-machines-return";
     /// The protocol level rose while a node was no member, so the operator must upgrade it before it can join.
     OUTDATED_NODE = "exempt_outdated_node", "COMPATIBILITY.md#upgrades-and-downgrades";
+    /// A KVS node returns with writes that may undo a delete, and waits until the operator joins it.
+    OUTDATED_WRITES = "exempt_outdated_writes", "KVS.md#a-node-that-stayed-away";
     /// A revision between a damaged object and the next verified backup cannot be restored.
     DAMAGED_OBJECT = "exempt_damaged_object", "design/backup.md#gaps";
     /// The backup has a gap at revisions during which one of the other causes held.

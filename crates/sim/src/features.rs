@@ -10,7 +10,7 @@ use conuredb::env::Random;
 use sha2::{Digest, Sha256};
 
 use crate::environment::SeededRandom;
-use crate::faults;
+use crate::{accidents, faults};
 
 /// A part of a run that a seed may leave out. docs/TESTING.md describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,10 +54,14 @@ pub(crate) enum Feature {
     /// A load balancer probes the nodes, so that they drain before a removal.
     LoadBalancer,
     ClosedLogSegments,
+    ReorderedLists,
+    Clone,
+    Revert,
+    Wipe,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 38] = [
+const FEATURES: [(Feature, &str, u64); 42] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -96,6 +100,10 @@ const FEATURES: [(Feature, &str, u64); 38] = [
     (Feature::InterruptedSnapshots, "interrupted_snapshots", 30),
     (Feature::LoadBalancer, "load_balancer", 30),
     (Feature::ClosedLogSegments, "closed_log_segments", 40),
+    (Feature::ReorderedLists, "reordered_lists", 40),
+    (Feature::Clone, "clone", 20),
+    (Feature::Revert, "revert", 50),
+    (Feature::Wipe, "wipe", 40),
 ];
 
 impl Feature {
@@ -171,8 +179,16 @@ impl Features {
             let is_drawn = random_for(seed, name).below(100) < *percentage;
             (is_drawn || is_forced(*feature)) && !overrides.removes(name)
         });
+        let forces_accident = accidents::FEATURES.into_iter().any(is_forced);
         let features = Features(chosen.map(|(feature, ..)| 1 << *feature as u32).sum())
-            .without_if(Feature::FiveNodes, is_forced(Feature::SingleNode));
+            .without_if(Feature::FiveNodes, is_forced(Feature::SingleNode))
+            .without_if(Feature::Restore, forces_accident)
+            .without_if(Feature::Recovery, forces_accident);
+        // Each of these ends a run.
+        let has_disaster = features.has(Feature::Restore) || features.has(Feature::Recovery);
+        let features = accidents::FEATURES
+            .into_iter()
+            .fold(features, |features, accident| features.without_if(accident, has_disaster));
         // A script would ignore all other features and faults.
         let forces_more = overrides.with.iter().any(|name| !name.starts_with("backup"));
         features

@@ -39,6 +39,7 @@
 //! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
 //! recovery           recovers from one survivor
 //! disaster           loses the cluster, and rebuilds it under faults
+//! accidents          reverts, clones and wipes machines
 //! rules              checks the replication rules of the eventually consistent store (KVS) on model nodes
 //! backups            the bucket, and the checks of the continuous backup
 //! replicas           runs real KVS nodes under faults
@@ -56,6 +57,7 @@
 //! duplicated or reordered only by resets and by connections with different delays. Sockets, TLS, threads and real
 //! disks are tested with real processes in `tests/cluster`.
 
+mod accidents;
 pub mod backups;
 mod bad_network;
 mod bounds;

@@ -5,6 +5,7 @@
 //! supervision   starts dead nodes, and explains their exits
 //! changes       upgrades, key rotations and changes of the members
 //! etcd_admin    the same changes through etcd's API
+//! copies        starts machines from disk snapshots
 //! removals      explains why a member was removed
 //! convergence   waits until the cluster is healthy
 //! conditions    observes the nodes for the count of pairs
@@ -15,6 +16,7 @@
 pub mod changes;
 pub mod conditions;
 pub mod convergence;
+mod copies;
 pub mod etcd_admin;
 mod removals;
 pub mod settings;

@@ -282,7 +282,7 @@ impl AppliedCommand {
 fn command_of(entry: &Entry) -> Option<&Command> {
     match &entry.payload {
         Payload::Command(command) | Payload::Judged { command, .. } => Some(command),
-        Payload::Blank | Payload::Membership { .. } => None,
+        Payload::Blank | Payload::Opening(_) | Payload::Membership { .. } => None,
     }
 }
 

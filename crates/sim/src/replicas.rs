@@ -11,14 +11,18 @@
 //! ```text
 //! load       clients, and the values that each key may have at the end
 //! leaves     the second phase, in which members leave and are discarded
+//! absence    the third phase, in which a node returns after the tombstones are purged
 //! failover   the last phase, in which clients fail over while nodes are wiped and removed
+//! inspect    the state of a node, without a request
 //! mirror     a watcher whose copy must match its node
 //! transport  the transport between replicas, over the simulated network
 //! addresses  IP addresses and DNS names
 //! ```
 
+mod absence;
 pub mod addresses;
 mod failover;
+mod inspect;
 mod leaves;
 mod load;
 mod mirror;
@@ -35,12 +39,13 @@ use conure_node::actors::messages::replica::JoinReplica;
 use conure_node::actors::messages::replica::{DataDigest, GetDigest};
 use conure_node::actors::peer::handshake::Secret;
 use conure_node::actors::replica::ReplicaOptions;
-use conure_storage::eventual::StoreId;
 use conure_storage::storage::disk::MemDisk;
-use conure_storage::storage::kv::replica::Replica;
 
 use self::addresses::PORT;
+use self::inspect::{has_tombstones, is_outdated, replica_state, store_id};
 use self::load::Load;
+use crate::exemptions::OUTDATED_WRITES;
+use crate::features::Choose;
 use crate::report::{Findings, SeedReport};
 use crate::world::{TraceListener, World};
 
@@ -126,10 +131,6 @@ fn wildcard_options(name: &str, seeds: &[&str], eviction_timeout: Duration) -> R
     }
 }
 
-fn store_id(world: &World, machine: &str) -> Option<StoreId> {
-    world.state(machine)?.store_ids().ok()??.current()
-}
-
 impl<'a> Scenario<'a> {
     fn generate(world: &'a World, findings: &'a Findings) -> Scenario<'a> {
         // Every node talks to every other, so the cost of a run is quadratic in their number.
@@ -194,6 +195,9 @@ impl<'a> Scenario<'a> {
         if has_converged {
             leaves::run(&self).await;
             names.iter().map(String::as_str).chain([FOREIGN]).for_each(|name| world.crash(name));
+            if world.random.one_in(3) {
+                absence::run(world, findings).await;
+            }
             failover::run(world, findings).await;
         }
     }
@@ -242,7 +246,7 @@ impl<'a> Scenario<'a> {
             sleep(POLL_INTERVAL).await;
         };
         let has_other_members =
-            self.replica_state(FOREIGN).is_some_and(|it| it.members.present().count() > 1);
+            replica_state(self.world, FOREIGN).is_some_and(|it| it.members.present().count() > 1);
         if has_other_members || store_id(world, FOREIGN) == ids[0] {
             self.findings.violation(world, "another store was merged into this one");
         }
@@ -350,7 +354,7 @@ impl<'a> Scenario<'a> {
             return false;
         }
         let started_at = Instant::now();
-        while self.names.iter().any(|name| self.has_tombstones(name)) {
+        while self.names.iter().any(|name| has_tombstones(world, name)) {
             if started_at.elapsed() > TOMBSTONE_GC_TIMEOUT {
                 self.findings.violation(world, "tombstones were not purged in time");
                 return false;
@@ -391,6 +395,7 @@ impl<'a> Scenario<'a> {
         loop {
             let mut digests = Vec::new();
             for name in &self.names {
+                self.join_if_outdated(name).await;
                 digests.push(self.digest(name).await);
             }
             if digests.iter().all(Option::is_some) && predicate(&digests) {
@@ -403,33 +408,34 @@ impl<'a> Scenario<'a> {
         }
     }
 
+    /// Does what an operator does who wants to keep the writes of a node that was evicted.
+    async fn join_if_outdated(&self, name: &str) {
+        let (world, other) = (self.world, self.world.random.pick(&self.names));
+        if let Some(replicas) = world.gateway(&other).and_then(|it| it.replica)
+            && other != name
+            && self
+                .findings
+                .exempts(OUTDATED_WRITES, self.loses_directories && is_outdated(world, name))
+        {
+            let address = world.addresses.ip(name).map_or(name.to_owned(), |ip| ip.to_string());
+            let request =
+                JoinReplica { address: format!("{address}:{PORT}"), ..join_request(name) };
+            world.trace(format_args!("join of {name}: {:?}", replicas.join.send(request).await));
+        }
+    }
+
     async fn digest(&self, name: &str) -> Option<DataDigest> {
         let replicas = self.world.gateway(name)?.replica?;
         // `before` is set during a full resync.
-        let is_syncing = replicas.local.is_syncing() || self.replica_state(name)?.before.is_some();
+        let is_syncing =
+            replicas.local.is_syncing() || replica_state(self.world, name)?.before.is_some();
         let digest = replicas.digest.send(GetDigest).await.ok()?.ok()?;
         (!is_syncing).then_some(digest)
     }
 
-    fn replica_state(&self, name: &str) -> Option<Replica> {
-        self.world.state(name)?.replica().ok()?
-    }
-
     fn knows_all_members(&self, name: &str) -> bool {
-        self.replica_state(name).is_some_and(|it| it.members.present().count() == self.names.len())
-    }
-
-    fn has_tombstones(&self, name: &str) -> bool {
-        let (Some(state), Some(replica)) = (self.world.state(name), self.replica_state(name))
-        else {
-            return true;
-        };
-        let limits = conure_storage::storage::kv::replica::Limits {
-            bytes: usize::MAX,
-            looked_at: usize::MAX,
-        };
-        let all = state.all_versions(&replica, &None, &replica.standing.vector, limits);
-        all.is_ok_and(|scan| scan.records.iter().any(|record| record.is_deleted()))
+        replica_state(self.world, name)
+            .is_some_and(|it| it.members.present().count() == self.names.len())
     }
 }
 

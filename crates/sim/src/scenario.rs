@@ -6,7 +6,7 @@
 //! 4. In some runs, a noisy client overloads it, and faults that last put its progress and its verdict on trial. In some, it
 //!    gets large values over a network that stays bad.
 //! 5. The continuous backup is restored at several revisions and times.
-//! 6. In some runs the cluster is lost, and is restored or recovered.
+//! 6. In some runs the cluster is lost, and is restored or recovered. In others, its machines are reverted, cloned or wiped.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ use super::watchers::Watchers;
 use super::workload::{Workload, WorkloadOptions};
 use super::world::{TraceListener, World, join_tasks};
 use super::{
-    bad_network, bounds, checkpoints, faults, final_state, noisy_client, slow_links, trial,
+    accidents, bad_network, bounds, checkpoints, faults, final_state, noisy_client, slow_links,
+    trial,
 };
 use conure_storage::knobs::{self, Knobs};
 use conuredb::env::Random;
@@ -122,6 +123,9 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     };
     // These know only one cluster.
     drop((subscription, consensus));
+    if accidents::FEATURES.into_iter().any(|feature| features.has(feature)) {
+        return Box::pin(accidents::run(operator)).await;
+    }
     Box::pin(lose_cluster(operator, &reference, &plan, file, &timeline)).await
 }
 
@@ -260,7 +264,11 @@ async fn tidy_up(operator: &Operator) -> Result<(), String> {
         Feature::Restore,
         Feature::Recovery,
     ];
-    if !later_phases.into_iter().any(|feature| operator.features.has(feature)) {
+    if !later_phases
+        .into_iter()
+        .chain(accidents::FEATURES)
+        .any(|feature| operator.features.has(feature))
+    {
         return Ok(());
     }
     step_clocks(operator, 0).await;

@@ -98,32 +98,6 @@ fn single_seed_prints_a_readable_trace() {
     assert_eq!(text(&quiet.stdout).lines().count(), 2);
 }
 
-fn assert_kvs_seed_passes(seed: &str) {
-    let output = sim(&["replicas", "--seed", seed]);
-    assert!(output.status.success(), "{}", text(&output.stdout));
-}
-
-#[test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn merging_member_waits_for_a_node_that_replays_its_log() {
-    assert_kvs_seed_passes("31000746");
-}
-
-#[test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn member_that_has_moved_is_not_removed_as_dead() {
-    assert_kvs_seed_passes("31001125");
-}
-
-#[test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn founder_whose_store_falls_back_to_its_first_checkpoint_is_replaced() {
-    let without =
-        "--without=http,lease_reads,noisy_client,trial,file_compaction,closed_log_segments";
-    let output = sim(&[without, "--seed", "31001331"]);
-    assert!(output.status.success(), "{}", text(&output.stdout));
-}
-
 #[test]
 fn unavailable_planted_bug_is_a_usage_error() {
     for seeds in ["--seed=5", "--seeds=1"] {

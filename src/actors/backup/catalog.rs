@@ -31,9 +31,19 @@ pub(super) struct Header {
     pub parent: Option<(TimelineId, u64)>,
     pub shared_at_ms: Option<u64>,
     pub claimed_at_ms: Option<u64>,
+    pub fork: Option<Fork>,
     pub key_id: Option<KeyId>,
     /// Set instead of the other fields if the object is missing, corrupt or unreadable.
     pub problem: Option<String>,
+}
+
+/// The record that a cluster has gone back to an older state, as when its machines are reverted.
+#[derive(Clone, Copy)]
+pub(super) struct Fork {
+    /// The last timeline before that. Clients have seen its writes, but the cluster no longer has them.
+    pub abandoned: TimelineId,
+    /// The time at which the cluster noticed. It went back between the last of those writes and this time.
+    pub found_at_ms: u64,
 }
 
 /// A snapshot whose upload was finished.
@@ -123,6 +133,11 @@ impl Catalog {
     /// Returns the newest timeline that holds any data.
     pub(super) fn newest(&self) -> Option<&Timeline> {
         self.timelines.values().rfind(|timeline| timeline.last_index().is_some())
+    }
+
+    /// Returns the timelines that begin with a fork, oldest first.
+    pub(super) fn forks(&self) -> impl DoubleEndedIterator<Item = (TimelineId, Fork)> {
+        self.timelines.values().filter_map(|it| Some((it.id, it.header.fork?)))
     }
 
     pub fn is_empty(&self) -> bool {

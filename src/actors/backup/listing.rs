@@ -6,10 +6,11 @@ use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::archive::{Archive, ArchiveError};
-use super::catalog::{Catalog, Header, Timeline};
+use super::catalog::{Catalog, Fork, Header, Timeline};
 use super::location::Listed;
 use super::names::{Begin, LogRange, Name, SnapshotId, TimelineId};
 use crate::actors::messages::archive::Target;
+use crate::types::{ClusterId, Revision};
 
 const CONCURRENT_LISTINGS: usize = 8;
 /// The entries before a snapshot that are listed with it, because a new leader compares the end of the log with its own.
@@ -116,6 +117,21 @@ impl Archive {
         Ok(None)
     }
 
+    /// Returns the last revision that another cluster than `own` has backed up here, if any has.
+    pub(crate) async fn revision_of_other_cluster(
+        &self,
+        own: ClusterId,
+    ) -> Result<Option<Revision>, ArchiveError> {
+        let mut ids = self.timelines().await?;
+        ids.retain(|id| id.cluster != own.0);
+        let last_revision = |timeline: Timeline| {
+            let logged = timeline.logs().filter_map(|(range, _)| range.end);
+            let points = logged.chain(timeline.snapshots().map(|it| it.end.point));
+            points.map(|point| point.revision).max().unwrap_or(0)
+        };
+        Ok(self.newest_of(&ids).await?.map(last_revision))
+    }
+
     /// Lists a timeline backwards from the index `limit`, and counts `snapshots` down to 0.
     async fn end_of_timeline(
         &self,
@@ -174,7 +190,8 @@ impl Archive {
 
     async fn read_header(&self, id: TimelineId) -> Result<Header, ArchiveError> {
         let download = self.get(&Listed { name: id.path(Name::Begin), bytes: 0 }).await?;
-        let (key_id, Begin { parent, shared_at_ms, claimed_at_ms }) = download.label(&self.keys)?;
+        let (key_id, Begin { parent, shared_at_ms, claimed_at_ms, abandons }) =
+            download.label(&self.keys)?;
         let parent = parent.map(|(name, fork)| {
             let parent = TimelineId::parse(&name).filter(|parent| *parent < id);
             parent.zip(Some(fork)).ok_or_else(|| download.corrupt("invalid parent"))
@@ -183,6 +200,10 @@ impl Archive {
             parent: parent.transpose()?,
             shared_at_ms,
             claimed_at_ms: Some(claimed_at_ms),
+            fork: abandons.and_then(|(name, found_at_ms)| {
+                let abandoned = TimelineId::parse(&name).filter(|abandoned| *abandoned < id)?;
+                Some(Fork { abandoned, found_at_ms })
+            }),
             key_id,
             problem: None,
         })

@@ -56,6 +56,9 @@ pub(super) struct Begin {
     /// The time at which this store or an ancestor first wrote to the location; 0 if that was before release 0.5.
     #[serde(default)]
     pub claimed_at_ms: u64,
+    /// The cluster's previous timeline and the current time, if this node lacks entries of that timeline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandons: Option<(String, u64)>,
 }
 
 /// The label of a log object or of a snapshot's end, in JSON. It is left empty if there are no steps.

@@ -114,6 +114,10 @@ impl Catalog {
         newest: TimelineId,
         is_only_line: bool,
     ) -> Result<Span, ArchiveError> {
+        let newest = match goal {
+            Goal::Time(time) if !is_only_line => self.line_in_service_at(time.ms, newest)?,
+            _ => newest,
+        };
         let line = self.line(newest);
         let spans = || -> Box<dyn Iterator<Item = Span>> {
             if is_only_line {
@@ -152,6 +156,30 @@ impl Catalog {
             Some(problem) => ArchiveError::Corrupt(format!("{problem}; {advice}")),
             None => ArchiveError::Refused(format!("{target} is not in the backup; {advice}")),
         })
+    }
+
+    /// Returns the newest timeline of the line that clients saw at a time. Before a fork, that is the abandoned one.
+    fn line_in_service_at(&self, ms: u64, newest: TimelineId) -> Result<TimelineId, ArchiveError> {
+        for (id, fork) in
+            self.forks().rev().filter(|(id, _)| id.cluster == newest.cluster && *id <= newest)
+        {
+            let Some(end) = self.line(fork.abandoned).spans().last().map(|span| span.end) else {
+                continue;
+            };
+            return match (ms >= fork.found_at_ms, ms > end.time.ms) {
+                (true, true) => Ok(newest),
+                (false, false) => self.line_in_service_at(ms, fork.abandoned),
+                _ => Err(ArchiveError::Refused(format!(
+                    "{} is ambiguous, because the store went back to an older state between {} and {}. For the state before \
+                     that, use `conure-db restore --timeline {} --at {0}`; for the state after it, use `--timeline {id}` and its first revision",
+                    format_time(ms),
+                    format_time(end.time.ms),
+                    format_time(fork.found_at_ms),
+                    fork.abandoned
+                ))),
+            };
+        }
+        Ok(newest)
     }
 
     fn choose_timeline(&self, name: Option<&str>) -> Result<TimelineId, ArchiveError> {

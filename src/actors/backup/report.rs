@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::archive::{Archive, ArchiveError};
 use super::catalog::Catalog;
 use super::names::{Point, TimelineId};
-use crate::actors::messages::archive::{Inventory, RestorableRange};
+use crate::actors::messages::archive::{Inventory, RestorableRange, TimelineFork};
 use crate::types::ClusterId;
 
 #[derive(Default)]
@@ -25,6 +25,11 @@ impl Catalog {
             location: archive.location.to_string(),
             ranges: self.ranges(),
             shared: self.is_shared(),
+            forks: Vec::from_iter(self.forks().map(|(timeline, fork)| TimelineFork {
+                timeline: timeline.to_string(),
+                abandoned_timeline: fork.abandoned.to_string(),
+                found_at_ms: fork.found_at_ms,
+            })),
             key_ids: key_ids.iter().map(ToString::to_string).collect(),
             snapshots: self.timelines.values().map(|it| it.snapshots().count() as u64).sum(),
             objects: objects().count() as u64,
@@ -36,11 +41,14 @@ impl Catalog {
     /// Returns the restorable ranges, oldest first. Spans that overlap are joined, unless they may have diverged.
     fn ranges(&self) -> Vec<RestorableRange> {
         let mut ranges: Vec<(TimelineId, Point, Point)> = Vec::new();
-        let was_shared = self.timelines.values().any(|it| it.header.shared_at_ms.is_some());
+        let may_differ = self
+            .timelines
+            .values()
+            .any(|it| it.header.shared_at_ms.is_some() || it.header.fork.is_some());
         for span in self.spans() {
             let touching = ranges.iter_mut().find(|(id, start, end)| {
                 id.cluster == span.timeline.cluster
-                    && (!was_shared || *id == span.timeline)
+                    && (!may_differ || *id == span.timeline)
                     && (start.revision..=end.revision).contains(&span.end.revision)
             });
             match touching {

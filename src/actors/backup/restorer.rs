@@ -15,6 +15,7 @@ use super::catalog::Catalog;
 use super::names::{Name, TimelineId};
 use super::plan::{Goal, Plan};
 use super::restore::Rebuilt;
+use super::spans::Span;
 use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
 use crate::actors::messages::{RequestError, View};
 use crate::actors::raft::actor::RaftActor;
@@ -49,6 +50,8 @@ pub(crate) struct Restorer {
     scratch_options: StoreOptions,
     /// The node's setting, which a restore of the cluster follows.
     compression: Compression,
+    /// Whether an empty node restores the backup that it finds. Otherwise it waits for an operator.
+    restores_if_empty: bool,
 }
 
 impl Actor for Restorer {
@@ -88,10 +91,20 @@ impl Restorer {
         disk: Arc<dyn Disk>,
         raft: Addr<RaftActor>,
         compression: Compression,
+        restores_if_empty: bool,
     ) -> Restorer {
         let scratch = Arc::new(Semaphore::new(1));
         let scratch_options = StoreOptions { cache_bytes: context.memory.transfer_buffer_bytes() };
-        Restorer { context, archive, disk, raft, scratch, scratch_options, compression }
+        Restorer {
+            context,
+            archive,
+            disk,
+            raft,
+            scratch,
+            scratch_options,
+            compression,
+            restores_if_empty,
+        }
     }
 
     /// Plans the restore of this cluster's own past, once the location has caught up with it.
@@ -103,7 +116,12 @@ impl Restorer {
         loop {
             let catalog = self.own_catalog().await?;
             let is_reached = |goal: Goal| {
-                catalog.spans().any(|it| it.end.revision >= current || goal.is_reached_by(it.end))
+                // An abandoned timeline may have higher revisions.
+                let is_current = |span: &Span| {
+                    span.end.revision >= current
+                        && catalog.newest().is_some_and(|it| it.id == span.timeline)
+                };
+                catalog.spans().any(|it| is_current(&it) || goal.is_reached_by(it.end))
             };
             if let Some(newest) = catalog.newest()
                 && catalog.goals(target).into_iter().all(is_reached)
@@ -132,9 +150,14 @@ impl Restorer {
             .await?;
         let Some(log) = self.context.log.load_full() else { return Ok(Catalog::default()) };
         if let Some(newest) = self.archive.own_timeline(&catalog, own, &log).await? {
-            let line = BTreeMap::from_iter(
-                catalog.line(newest).timelines.iter().map(|(it, limit)| (it.id, *limit)),
-            );
+            // The lines that the cluster has abandoned are its past too.
+            let forks = catalog.forks().filter(|(id, _)| *id <= newest);
+            let mut line = BTreeMap::<TimelineId, u64>::new();
+            for end in forks.map(|(_, fork)| fork.abandoned).chain([newest]) {
+                for (timeline, limit) in catalog.line(end).timelines {
+                    line.entry(timeline.id).and_modify(|it| *it = limit.max(*it)).or_insert(limit);
+                }
+            }
             catalog
                 .timelines
                 .retain(|id, _| line.contains_key(id) || line.keys().all(|own| id < own));
@@ -235,6 +258,13 @@ impl Restorer {
             log::info!("{location} holds no backup; bootstrapping an empty cluster");
             return self.raft.send(BootstrapCluster).await.map_err(|_| RequestError::closing())?;
         }
+        if !self.restores_if_empty {
+            let reason = format!(
+                "{location} holds a backup, and `backup.restore_if_empty` is off. If this node has lost its disk, turn that on, or \
+                 run `conure-db restore`. For a new store, choose another `backup_to`, or move that backup away"
+            );
+            return Err(RequestError::NotReady { reason });
+        }
         let report = |done: u64, total: u64| {
             let reason =
                 format!("this node is restoring {location}: {}%", done * 100 / total.max(1));
@@ -272,7 +302,12 @@ impl Handler<BootstrapCluster> for Restorer {
         let (this, started) = (self.clone(), Instant::now());
         Box::pin(async move {
             let Err(error) = this.bootstrap().await else { return Ok(()) };
-            let reason = format!("this node is empty and cannot restore its backup: {error}");
+            let obstacle = if this.restores_if_empty {
+                "cannot restore its backup"
+            } else {
+                "creates a store only if its backup location is empty too"
+            };
+            let reason = format!("this node is empty and {obstacle}: {error}");
             this.context.not_ready.refuse(Cause::Restore, ClusterId::NONE, reason.clone());
             if !matches!(error, RequestError::NotReady { .. }) {
                 sleep(started.elapsed() * RETRY_FACTOR).await;

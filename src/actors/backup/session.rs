@@ -20,6 +20,7 @@ use crate::actors::raft::archive::Leadership;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::storage::log::Log;
+use crate::types::since;
 
 /// The number of timelines that are tried as the parent before a snapshot is taken instead.
 const MAX_CANDIDATES: usize = 8;
@@ -128,6 +129,13 @@ impl<'a> Session<'a> {
                 false => newest.header.shared_at_ms.filter(|ms| has_own && session.is_recent(*ms)),
             };
         }
+        let newest_own = newest.as_ref().filter(|it| it.id.cluster == id.cluster);
+        // The timelines of a copy are no part of this cluster's past.
+        if let Some(previous) = newest_own.filter(|_| session.begin.shared_at_ms.is_none())
+            && session.lacks_entries_of(previous).await?
+        {
+            session.begin.abandons = Some((previous.id.to_string(), session.wall_ms()));
+        }
         let candidates = overtaken.map_or(ids, |own| vec![own]);
         session.begin.parent = session.find_parent(&candidates, newest).await?;
         // The timeline repeats its last known command, so that a successor can compare it even if nothing follows.
@@ -138,6 +146,27 @@ impl<'a> Session<'a> {
         session.next_index.set(first);
         context.backup.log_hold.keep_from(first);
         Ok(session)
+    }
+
+    /// Returns whether a timeline has committed entries that this leader lacks. Only machines that went back in time lose those.
+    async fn lacks_entries_of(&self, timeline: &Timeline) -> Result<bool, ArchiveError> {
+        let last_index = self.log.state().last.map(|id| id.index);
+        Ok(timeline.last_index() > last_index
+            || self.archive.matches_log(timeline, &self.log, None).await? == LogMatch::Different)
+    }
+
+    /// Tells the operator and the store that the cluster has gone back, if this timeline begins with that.
+    async fn record_fork(&self) {
+        let Some((abandoned, unix_ms)) = &self.begin.abandons else { return };
+        log::error!(
+            "the backup in {} has writes that this store lacks, in timeline {abandoned}: its machines were started from older \
+             disk snapshots. The backup keeps both histories; see `conure-db backups`",
+            self.archive.location
+        );
+        if self.context.level() >= since::RECORDED_FORKS {
+            let record = async || self.context.record_fork(*unix_ms).await.ok_or_else(deposed);
+            self.retry(Activity::Log, record).await;
+        }
     }
 
     /// Finds the newest timeline of this cluster whose last entries are also in this node's log.
@@ -213,6 +242,7 @@ impl<'a> Session<'a> {
     }
 
     async fn work(&self) -> bool {
+        self.record_fork().await;
         self.retry(Activity::Log, async || self.put(Name::Begin, &[]).await).await;
         log::info!("backing up to {}, timeline {}", self.archive.location, self.id);
         let (small_objects, to_merge) = mpsc::channel(1);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::history;
 use super::prediction::Prediction;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::Member;
@@ -22,9 +23,6 @@ const MAX_CLOCK_SKEW_MS: u64 = 3_000;
 const STUCK_REMEDY: &str = "If much data is crossing a slow link, wait. Otherwise check the disks of the members that are late, and the MTU \
     between them and the leader, with `ping -M do -s 1472 HOST`.";
 
-/// A member whose disk snapshot is newer than those of a majority has committed entries that the leader lacks.
-const SNAPSHOT_REMEDY: &str = "If the members were started from disk snapshots, stop it and start it with an empty directory.";
-
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
@@ -38,17 +36,18 @@ pub(crate) fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) ->
     }
     let writes = judge_split(name, survey, &mut problems)
         .unwrap_or_else(|| judge_writes(name, survey, prediction, &members, &mut problems));
+    history::add_problems(survey, &mut problems);
     problems.append(of_members);
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
     add_clock_skew(survey, &mut problems);
     if let Some((_, report)) = survey.reports().find(|(_, it)| !it.old_members.is_empty()) {
         let detail = format!(
-            "The cluster from which this one was recovered or restored still runs: {}",
+            "An earlier cluster of these nodes still runs: {}",
             report.old_members.join(", ")
         );
-        let remedy =
-            "Unless this is a rehearsal, stop those nodes, because their clients see other data.";
+        let remedy = "Unless this is a rehearsal, stop those nodes, because their clients see other data. If they have the data to keep, \
+            see guides/lost-quorum.md.";
         problems.add(Code::OldClusterRunning, Warning, detail, remedy);
     }
     if survey.reports().any(|(_, it)| it.is_recovery_provisional) {
@@ -256,6 +255,7 @@ fn add_readiness_problems(
 ) {
     let (name, leader) = (&member.name, survey.leader());
     if report.store_error.is_some()
+        || report.is_diverged
         || report.split.is_some() && member.node_id == survey.own_id
         || report.not_ready.is_empty() && survey.can_store(member.node_id)
     {
@@ -292,7 +292,7 @@ fn add_readiness_problems(
             Code::MemberLagging,
             Warning,
             format!("{name} is lagging: {amount}"),
-            &format!("{LAG_REMEDY} {SNAPSHOT_REMEDY}"),
+            LAG_REMEDY,
         );
     }
     let reason = report.not_ready.first().map_or(NOT_ACKNOWLEDGING, String::as_str);

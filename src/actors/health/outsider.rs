@@ -6,6 +6,7 @@
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
+use super::history;
 use super::problems::{Problems, Writes};
 use crate::actors::messages::Member;
 use crate::actors::raft::members::admin::Admin;
@@ -34,6 +35,9 @@ pub(crate) async fn judge(name: &str, report: &Report, admin: &Admin) -> Cluster
         );
         Writes::Unknown { summary: format!("State unknown: {name} is not a member of a cluster.") }
     });
+    if report.is_diverged {
+        history::add_diverged(name, &mut problems);
+    }
     problems.add_of_member(name, report, Warning);
     problems.conclude(name, writes, Vec::new())
 }
@@ -41,9 +45,10 @@ pub(crate) async fn judge(name: &str, report: &Report, admin: &Admin) -> Cluster
 async fn judge_old_cluster(admin: &Admin, problems: &mut Problems) -> Option<Writes> {
     let (context, deadline) = (admin.context(), Instant::now() + survey::TIMEOUT);
     let caller = context.recovery.foreign_caller.load_full().filter(|_| !admin.has_cluster())?;
-    let found = timeout_at(deadline, probe(context.peers.dialer(), &caller.raft_addr, |_| true))
-        .await
-        .ok()?;
+    let found =
+        timeout_at(deadline, probe(context.peers.dialer(), &caller.raft_addr, |id| id.is_some()))
+            .await
+            .ok()?;
     let lineage = found.answer().ok()?.lineage.as_ref()?;
     let voters = Vec::from_iter(lineage.members.iter().filter(|member| member.voter));
     let is_empty = async |voter: &&Member| {

@@ -1,5 +1,6 @@
 //! The problems that a member's report shows, with their remedies.
 
+use super::history;
 use crate::actors::raft::report::{Leadership, Report};
 use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::{Critical, Notice, Warning};
@@ -253,6 +254,7 @@ impl Problems {
         if let Some(backup) = &leadership.backup {
             self.add_of_backup(name, "The backup", backup);
         }
+        history::add_backup_fork(name, leadership, self);
     }
 
     /// Adds the problems of a running backup. `subject` names it at the start of a sentence.

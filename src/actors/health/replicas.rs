@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use super::history;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::replica::service::{Claim, Restriction};
 use crate::actors::messages::replica::{
@@ -28,6 +29,7 @@ pub(crate) fn report(name: &str, storage: &Report, local: &LocalReplica) -> Repl
     if let Some(backup) = leadership.and_then(|it| it.backup.as_ref()) {
         problems.add_of_backup(name, &format!("The backup of {name}"), backup);
     }
+    leadership.inspect(|it| history::add_backup_fork(name, it, &mut problems));
     if leadership.is_some_and(|it| !it.completes_writes) {
         let detail = format!("{name} is not applying its writes");
         problems.of(name)(Code::LeaderStalled, Critical, detail, "Check the disk of its store.");
@@ -42,7 +44,10 @@ pub(crate) fn report(name: &str, storage: &Report, local: &LocalReplica) -> Repl
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
     } else if let Some(restriction) = restriction {
-        let code = if matches!(state, NodeState::Left | NodeState::Unlinked) {
+        let code = if matches!(
+            state,
+            NodeState::Left | NodeState::Unlinked | NodeState::Unrestored | NodeState::Outdated
+        ) {
             Code::NotAMember
         } else {
             Code::MemberNotReady
@@ -101,6 +106,13 @@ fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
         NodeState::Left => format!("Stop it, or add it again with {join}. To keep it as a store of its own, run {standalone}."),
         NodeState::Unlinked => format!(
             "If it has lost its disk, give it `seed_nodes` and restart it, or run {join}. If it is meant to be a new store, run {standalone}."
+        ),
+        NodeState::Unrestored => format!(
+            "Check `backup_to`. If the node has lost its disk, restore it, or run {join}. If it is meant to be a new store, run {standalone}."
+        ),
+        NodeState::Outdated => format!(
+            "Its log names some of those keys. To copy its writes, although that may bring deleted keys back, run {join}. To give \
+             them up, stop it and start it with an empty directory."
         ),
         _ if !silent_members.is_empty() => {
             let remove = |member| format!("`conuresh --server {address} remove --force {member}`");

@@ -16,9 +16,9 @@ use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, NodeId, is_node_name};
 
 /// The timeout for probing a member's old address before concluding that it has moved, in addition to the round trips
-/// of a connection with TLS and the handshake.
+/// of two connections with TLS and the handshake, and of one request.
 const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const OLD_ADDRESS_PROBE_ROUND_TRIPS: u32 = 4;
+const OLD_ADDRESS_PROBE_ROUND_TRIPS: u32 = 9;
 
 impl Shared {
     /// Completes a joint consensus change whose leader failed between the two phases. Until then, every decision needs
@@ -281,21 +281,17 @@ impl Shared {
             self.admin.context().peers.round_trip(existing.node_id, &self.admin.context().timing);
         let limit = OLD_ADDRESS_PROBE_TIMEOUT + round_trip * OLD_ADDRESS_PROBE_ROUND_TRIPS;
         self.admin.context().peers.dialer().network.resolve(&existing.raft_addr).await;
-        let probe = timeout(limit, self.admin.fetch_peer_info(&existing.raft_addr)).await;
-        match probe {
-            Ok(Ok(info))
-                if info.node_id == existing.node_id && info.raft_addr == existing.raft_addr =>
-            {
-                Err(RequestError::NodeConflict {
-                    detail: format!(
-                        "{} is running at {}, and the node at {} uses a copy of its data directory; stop one \
-                         of them, and give it an empty data directory and a unique node_id",
-                        existing.name, existing.raft_addr, requested.raft_addr
-                    ),
-                })
-            }
-            _ => Ok(()),
+        let probe = self.admin.context().is_running_at(existing.node_id, &existing.raft_addr);
+        if timeout(limit, probe).await != Ok(true) {
+            return Ok(());
         }
+        Err(RequestError::NodeConflict {
+            detail: format!(
+                "{} is running at {}, and the node at {} uses a copy of its data directory; stop one \
+                 of them, and give it an empty data directory and a unique node_id",
+                existing.name, existing.raft_addr, requested.raft_addr
+            ),
+        })
     }
 
     /// Returns whether a member is a learner that awaits promotion.

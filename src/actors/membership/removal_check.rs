@@ -15,9 +15,11 @@ use actix::Recipient;
 use futures_util::future::{join, join_all};
 
 use super::contact::Contact;
-use super::{Shared, TICK};
-use crate::actors::raft::members::removal::NoteRemoval;
+use super::{Shared, TICK, join_request};
+use crate::actors::raft::members::removal::Exclude;
 use crate::actors::raft::rpc::MemberStanding;
+use crate::storage::identity::{Identity, Standing};
+use crate::types::AskedBy;
 
 /// The time without leader contact after which a member checks whether it has been removed.
 const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
@@ -26,10 +28,13 @@ const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Shared {
-    pub(super) async fn watch_for_removal(self, removal: Recipient<NoteRemoval>) {
+    pub(super) async fn watch_for_removal(self, removal: Recipient<Exclude>) {
         let ask_known =
             async || self.admin.query_own_membership().await == MemberStanding::NotMember;
-        let ask_unknown = async || self.ask_unknown_members().await;
+        let ask_unknown = async || {
+            self.reclaim_address(&removal).await;
+            self.ask_unknown_members().await
+        };
         join(
             self.repeat_check(TICK, ask_known, &removal),
             self.repeat_check(SEARCH_INTERVAL, ask_unknown, &removal),
@@ -37,19 +42,36 @@ impl Shared {
         .await;
     }
 
+    /// Announces this node's address if a clone has replaced it in the membership while this node was away. The leader then
+    /// dials the clone, so this node does not receive that entry.
+    async fn reclaim_address(&self, exclusion: &Recipient<Exclude>) {
+        let info = (self.info)();
+        let knows_of_no_move = self.own_member().is_some_and(|it| it.raft_addr == info.raft_addr);
+        if knows_of_no_move
+            && let Some(listed) = self.admin.own_entry_at_peers().await
+            && listed.raft_addr != info.raft_addr
+            && !self.stop_if_copy(&listed.raft_addr, exclusion).await
+        {
+            let join = join_request(info, listed.voter, AskedBy::Node);
+            if let Err(error) = self.admin.ask_to_join(&self.members(), &join).await {
+                log::warn!("failed to announce this node's address, will retry: {error}");
+            }
+        }
+    }
+
     async fn repeat_check(
         &self,
         interval: Duration,
         is_non_member: impl AsyncFn() -> bool,
-        removal: &Recipient<NoteRemoval>,
+        removal: &Recipient<Exclude>,
     ) {
         loop {
             self.admin.context().next_tick(interval).await;
             // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
-            let node_id = self.admin.own_id();
+            let Identity { node_id, standing, .. } = *self.admin.context().identity.borrow();
             let may_be_removed = self.admin.time_since_leader_contact() >= REMOVAL_CHECK_AFTER
                 && !self.admin.leads()
-                && self.admin.removed_incarnation().is_none()
+                && !matches!(standing, Standing::Removed | Standing::Diverged)
                 && (self.own_member().is_some() || self.admin.was_member());
             if !may_be_removed || !is_non_member().await {
                 continue;
@@ -57,7 +79,9 @@ impl Shared {
             if self.has_unconfirmed_admission() {
                 *self.rejoin.after_denial.lock() = Some(node_id);
             } else {
-                let _ = removal.send(NoteRemoval { node_id }).await;
+                let _ = removal.send(Exclude { node_id, standing: Standing::Removed }).await;
+                // The leader may be of a history that has never had this node.
+                self.admin.context().compare_histories(&self.admin.known_members()).await;
             }
         }
     }
@@ -85,7 +109,7 @@ impl Shared {
                 && known
                     .iter()
                     .all(|it| it.node_id != node.node_id || it.raft_addr != node.raft_addr)
-                && self.admin.query_own_membership_at(&node).await == MemberStanding::NotMember
+                && self.admin.ask_standing_at(&(&node).into()).await == MemberStanding::NotMember
         };
         join_all(addresses.iter().map(confirms)).await.contains(&true)
     }

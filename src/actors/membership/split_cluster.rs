@@ -3,12 +3,13 @@
 //! | Cause | Evidence that the other cluster is meant to be this one |
 //! |---|---|
 //! | a backup was restored on several nodes, or others still have their old data | its node is in `cluster` or `seeds`, and this cluster has never had more than half of those nodes |
-//! | a member started with an empty directory and bootstrapped | it dials this node and lists its name and address, and no other node has joined this one |
+//! | a member started with an empty directory and bootstrapped | it dials this node, and lists its name and address |
 //!
 //! A cluster that once had most of its list has outgrown it: the addresses of removed members may be in use elsewhere.
 //!
 //! This node refuses requests while the other cluster can serve, because only an operator can choose. One that cannot may
-//! be the remains of a lost cluster. If it lists this node, and this node has no data, this node joins it instead.
+//! be the remains of a lost cluster, and is only reported. If it lists this node, and this node is alone and has no data, this
+//! node joins it instead.
 //!
 //! If one cluster was recovered from the other, the operator has chosen already ([`super::succession`]). A restored node
 //! that has accepted writes does not yield to the cluster of its backup either, because its clients would lose them there.
@@ -145,12 +146,11 @@ impl Shared {
         previous: Option<&Rival>,
         writes: &mut ClientWrites,
     ) -> io::Result<Option<Rival>> {
-        let is_alone = self.admin.has_bootstrapped() && self.members().len() <= 1;
-        let was_claimed = is_alone && previous.is_some_and(|rival| rival.own_entry.is_some());
+        let was_claimed = previous.is_some_and(|rival| rival.own_entry.is_some());
         let mut listed = self.expected_nodes()?;
         let asks_seeds = previous.is_some() || self.admin.uptime() <= SEED_PERIOD;
         listed.retain(|contact| asks_seeds || matches!(contact, Contact::Peer(_)));
-        let caller = caller.filter(|_| is_alone).map(|it| Contact::Peer(it.raft_addr));
+        let caller = caller.map(|it| Contact::Peer(it.raft_addr));
         let contacts =
             Vec::from_iter(caller.iter().filter(|it| !listed.contains(it)).chain(&listed));
         let probes = join_all(contacts.iter().map(|contact| self.look_at(contact, own))).await;
@@ -161,21 +161,22 @@ impl Shared {
         for (contact, probe) in contacts.into_iter().zip(&probes) {
             let (mut stranger, mut candidate) = (None, None);
             if let Probe::Answered(Some(sighting)) = probe {
-                let own_entry =
-                    sighting.entry_of(own).filter(|it| is_alone && it.raft_addr == own.raft_addr);
+                let own_entry = sighting.entry_of(own).filter(|it| it.raft_addr == own.raft_addr);
                 let cluster = sighting.can_serve(own, &running);
                 let cluster = cluster.map(|can_serve| OtherCluster {
                     can_serve,
                     claims_this_node: own_entry.is_some(),
                 });
                 let relation = self.relation_to(sighting, own, writes)?;
-                ancestors.extend((relation == Relation::Outgrown).then(|| contact.to_string()));
+                let is_earlier = relation == Relation::Outgrown
+                    || relation == Relation::None && own_entry.is_some();
+                ancestors.extend(is_earlier.then(|| contact.to_string()));
                 stranger =
                     Some(Stranger { is_listed: listed.contains(contact), relation, cluster });
                 candidate = Some(Rival::new(contact, sighting.info(), own_entry.cloned()));
             }
             let is_caller = caller.as_ref() == Some(contact);
-            match judge(&probe.map(|_| stranger), self.admin.holds_data(), was_claimed) {
+            match judge(&probe.map(|_| stranger), !self.is_expendable(), was_claimed) {
                 Verdict::Rival => found = found.or(candidate),
                 Verdict::Unchanged => {
                     kept = kept
@@ -186,8 +187,15 @@ impl Shared {
             }
         }
         let findings = &self.admin.context().recovery.findings;
+        let rival = found.or(kept.cloned());
+        ancestors.retain(|_| rival.is_none());
         findings.send_modify(|findings| findings.running_ancestors = ancestors);
-        Ok(found.or(kept.cloned()))
+        Ok(rival)
+    }
+
+    /// Returns whether nothing is lost if this node gives its cluster up.
+    fn is_expendable(&self) -> bool {
+        self.admin.has_bootstrapped() && self.members().len() <= 1 && !self.admin.holds_data()
     }
 
     /// Asks a contact. The answer is `None` if it belongs to this cluster or to none.
@@ -266,9 +274,10 @@ impl Shared {
     /// Refuses all requests with the reason and the remedy. Joins the rival if that loses nothing.
     async fn yield_to(&self, Rival { contact, description, own_entry }: &Rival, own: &PeerInfo) {
         let PeerInfo { name, cluster_id, raft_addr, .. } = own;
-        let joins_as = own_entry.as_ref().filter(|_| !self.admin.holds_data());
+        let joins_as = own_entry.as_ref().filter(|_| self.is_expendable());
+        let verb = if self.admin.has_bootstrapped() { "bootstrapped" } else { "has joined" };
         let claim = format!(
-            "this node bootstrapped cluster {cluster_id}, but {description}, which lists {name} at {raft_addr} as a member"
+            "this node {verb} cluster {cluster_id}, but {description}, which lists {name} at {raft_addr} as a member"
         );
         let reason = match (own_entry, joins_as) {
             (None, _) => format!(

@@ -60,6 +60,9 @@ pub struct Inventory {
     pub ranges: Vec<RestorableRange>,
     /// Whether two clusters write to the location.
     pub shared: bool,
+    /// The times at which the store went back to an older state, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<TimelineFork>,
     pub key_ids: Vec<String>,
     pub snapshots: u64,
     pub objects: u64,
@@ -76,6 +79,14 @@ pub struct RestorableRange {
     pub last_revision: Revision,
     pub first_time_ms: u64,
     pub last_time_ms: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct TimelineFork {
+    pub timeline: String,
+    /// The timeline with the writes that the store has lost.
+    pub abandoned_timeline: String,
+    pub found_at_ms: u64,
 }
 
 /// Requests an earlier state of this cluster from its location.

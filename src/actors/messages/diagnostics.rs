@@ -11,6 +11,7 @@ use super::{Gateway, RequestError};
 use crate::api::cluster::CompressionStatus;
 use crate::api::health::ClusterHealth;
 use crate::metrics::BackupStatus;
+use crate::storage::kv::terms::Terms;
 use crate::types::{MemberAttributes, NodeId, Revision};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
@@ -59,6 +60,8 @@ pub struct StorageState {
 pub trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
+    /// Returns the terms of the newest state, and its revision. Fails if this node must not serve that state.
+    fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError>;
     /// Records the settings whose files have changed since the start, and are not reread.
     fn set_changed_files(&self, settings: &[&'static str]);
     /// Returns this node's Raft address, if the membership has another one.

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, decode_next};
 use crate::storage::kv::{Entry, Payload};
-use crate::types::{AccessChange, Command, LogId, Operation, Outcome, shared};
+use crate::types::{AccessChange, Command, LeadershipId, LogId, Operation, Outcome, shared};
 
 /// The concatenated commands of one log entry. They are encoded once, when proposed, and the log, the peers and the
 /// state machine all receive these bytes. openraft treats them as opaque; they are decoded when applied.
 ///
 /// An entry may also contain proposal ids. An id before a command identifies that command.
-/// An id at the end identifies the whole entry.
+/// An id at the end identifies the whole entry. A leader's first entry has only its leadership ID.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("commands of {} bytes", _0.len())]
 pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
@@ -24,9 +24,23 @@ impl EncodedBatch {
         EncodedBatch(commands.into())
     }
 
+    /// Creates the first entry of a leadership.
+    pub fn opening(LeadershipId(id): LeadershipId) -> EncodedBatch {
+        EncodedBatch::new([&[OPENING_TAG][..], &id.to_le_bytes()].concat())
+    }
+
+    /// Returns the leadership that this entry opens, if it is such an entry.
+    pub fn leadership(&self) -> Option<LeadershipId> {
+        let [OPENING_TAG, id @ ..] = &*self.0 else { return None };
+        Some(LeadershipId(u64::from_le_bytes(id.try_into().ok()?)))
+    }
+
     /// Decodes the commands.
     pub fn open(&self) -> Result<Vec<Command>, CodecError> {
         let mut commands = Vec::new();
+        if self.leadership().is_some() {
+            return Ok(commands);
+        }
         shared::within(&self.0, |mut bytes| {
             while !bytes.is_empty() {
                 if next_proposal_id(&mut bytes)?.is_none() {
@@ -113,12 +127,15 @@ pub(crate) fn changes_access(entry: &Entry) -> bool {
             // An extension takes nothing away, so a node that lacks it admits nobody wrongly.
             matches!(&command.operation, Operation::Access(change) if !matches!(**change, AccessChange::ExtendTokens(_)))
         }
-        Payload::Blank | Payload::Membership { .. } => false,
+        Payload::Blank | Payload::Opening(_) | Payload::Membership { .. } => false,
     }
 }
 
 /// The byte that precedes a proposal id. A command begins with a bincode varint, whose first byte is never 0xff.
 const PROPOSAL_ID_TAG: u8 = 0xff;
+
+/// The first byte of a leader's first entry. The time with which a command begins is too small a varint to have it.
+const OPENING_TAG: u8 = 0xfe;
 
 /// Decodes the next item of an entry if it is a proposal id.
 fn next_proposal_id(bytes: &mut &[u8]) -> Result<Option<ProposalId>, CodecError> {

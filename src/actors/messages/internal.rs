@@ -136,6 +136,11 @@ pub struct DropReceived {
     pub transfer: u64,
 }
 
+/// To the storage actor: delete the part of a snapshot that has arrived, because this node no longer takes part in Raft.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct AbortReceive;
+
 /// To the storage actor: discard the state and create an empty store. Returns the store's new generation: the number of
 /// wipes since this node started.
 #[derive(Message)]

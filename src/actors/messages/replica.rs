@@ -36,6 +36,7 @@ pub struct Replicas {
     pub join: Recipient<JoinReplica>,
     pub follow: Recipient<FollowCluster>,
     pub force_leave: Recipient<ForceLeave>,
+    pub remove_former_member: Recipient<RemoveFormerMember>,
     pub standalone: Recipient<DeclareStandalone>,
     pub survey: Recipient<SurveyReplicas>,
     pub local: Arc<LocalReplica>,
@@ -131,7 +132,7 @@ pub struct FollowCluster {
 pub struct GetStoreId;
 
 /// Removes the named node from the store, or this node if `name` is `None`. Fails unless another member has its
-/// writes, or it is dead.
+/// writes.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Leave {
@@ -142,6 +143,11 @@ pub struct Leave {
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct ForceLeave(pub Leave);
+
+/// Like [`Leave`] for a node that an operator has removed from the Raft cluster. It also succeeds if that node is dead.
+#[derive(Message)]
+#[rtype(result = "Result<(), RequestError>")]
+pub struct RemoveFormerMember(pub String);
 
 /// Declares a node without other members a store of its own.
 #[derive(Message)]

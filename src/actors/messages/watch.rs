@@ -124,7 +124,7 @@ pub struct Batch {
     len_bytes: usize,
     /// The share of the memory budget for events that have none of their own.
     share: Option<Share>,
-    wire: OnceLock<(Vec<Bytes>, Option<Share>)>,
+    wire: [OnceLock<(Vec<Bytes>, Option<Share>)>; 2],
 }
 
 impl Batch {
@@ -142,7 +142,7 @@ impl Batch {
             is_own,
             len_bytes,
             share: None,
-            wire: OnceLock::new(),
+            wire: Default::default(),
         }
     }
 
@@ -168,14 +168,14 @@ impl Batch {
         self.len_bytes
     }
 
-    /// Returns the encoded batch. `encode` runs only once.
-    pub fn wire(&self, encode: impl FnOnce(&Batch) -> Vec<Bytes>) -> &[Bytes] {
+    /// Returns the encoded batch. `encode` runs only once for plain positions, and once for the others.
+    pub fn wire(&self, is_plain: bool, encode: impl FnOnce(&Batch) -> Vec<Bytes>) -> &[Bytes] {
         let encode_counted = || {
             let parts = encode(self);
             let share = self.share.as_ref().or_else(|| self.events.first()?.share.as_ref());
             let share = share.map(|share| share.another(parts.iter().map(Bytes::len).sum()));
             (parts, share)
         };
-        &self.wire.get_or_init(encode_counted).0
+        &self.wire[usize::from(is_plain)].get_or_init(encode_counted).0
     }
 }

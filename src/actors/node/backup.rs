@@ -25,6 +25,7 @@ impl Startup {
             self.env.disk.clone(),
             raft.clone(),
             self.start.compression,
+            options.settings.restore_if_empty,
         );
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let own = restorer.clone();

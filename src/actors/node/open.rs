@@ -145,11 +145,8 @@ fn prepare_incarnation(
     if matches!(identity.standing, Standing::Resetting | Standing::Damaged) {
         identity.standing = Standing::Invited;
     }
-    // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
-    if options.founds
-        && !ReplacementPolicy::from_options(options).has_seeds
-        && !identity.cluster_id.is_some()
-    {
+    // Any other node first looks for a cluster to which it belongs (`crate::actors::membership::discovery`).
+    if options.is_eventual && !identity.cluster_id.is_some() {
         identity.cluster_id = ClusterId(env.random.next_u128());
         identity.standing = Standing::Founder;
     }

@@ -4,18 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use tokio::sync::RwLock;
-use tokio::time::timeout;
+use tokio::sync::{RwLock, watch};
+use tokio::time::{sleep, timeout};
 
 use super::Node;
 use super::arbiters::{new_mailbox, start_with_mailbox};
 use super::startup::Startup;
+use crate::actors::backup::Archive;
 use crate::actors::messages::relay::Relay;
 use crate::actors::messages::replica::{GetLives, LocalReplica, Replicas};
 use crate::actors::messages::{Gateway, RequestError, Service, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::actors::replica::{ReplicaActor, ReplicaEnvironment, ReplicaOptions};
+
+const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The settings with which a node of an eventually consistent store replicates.
 #[derive(Clone)]
@@ -54,6 +57,8 @@ impl Startup {
             diagnostics: gateway.diagnostics.clone(),
             relay_handler: context.relay_handler.clone(),
             disk: context.space.disk.clone(),
+            listen_time: self.start.listen_time,
+            may_have_backup: self.search_backup(context),
         };
         start_with_mailbox(&self.options.threads, &mut self.arbiters, c"replica", mailbox, || {
             ReplicaActor::new(options, env)
@@ -73,6 +78,7 @@ impl Startup {
             join: replica.clone().recipient(),
             follow: replica.clone().recipient(),
             force_leave: replica.clone().recipient(),
+            remove_former_member: replica.clone().recipient(),
             standalone: replica.clone().recipient(),
             survey: replica.clone().recipient(),
             local,
@@ -82,6 +88,30 @@ impl Startup {
             let _ = timeout(limit, replica.send(GetLives)).await;
         }
         Some(replica)
+    }
+
+    /// Searches the backup location for the writes of an earlier incarnation. The result is true until it has shown none.
+    fn search_backup(&self, context: &Context) -> watch::Receiver<bool> {
+        let protection = &self.start.protection;
+        let backup =
+            protection.backup.as_ref().filter(|_| context.reader.snapshot().is_unwritten());
+        let (result, may_have_backup) = watch::channel(backup.is_some());
+        if let Some(backup) = backup {
+            let archive =
+                Archive { location: backup.location.clone(), keys: protection.keys.clone() };
+            let cluster_id = context.identity.borrow().cluster_id;
+            actix::spawn(async move {
+                // The uploader logs why a location cannot be read.
+                while !result.is_closed() {
+                    if let Ok(revision) = archive.revision_of_other_cluster(cluster_id).await {
+                        result.send_replace(revision.is_some_and(|revision| revision > 1));
+                        return;
+                    }
+                    sleep(BACKUP_RETRY_DELAY).await;
+                }
+            });
+        }
+        may_have_backup
     }
 }
 

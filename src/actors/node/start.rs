@@ -19,7 +19,8 @@ use crate::types::{HistoryBounds, OLDEST_LIVE_LEVEL};
 const RESERVE_SEGMENTS: u64 = 2;
 
 impl Node {
-    /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them.
+    /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them. An empty node that
+    /// may bootstrap a cluster by itself first listens for [`StartOptions::listen_time`].
     pub async fn start(options: NodeOptions, env: Environment) -> Result<Node, NodeError> {
         Node::start_with(options, env, StartOptions::default()).await
     }
@@ -40,12 +41,8 @@ impl Node {
         if let Some(id) = keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
         }
-        // Such a node does not bootstrap on opening its directory. The membership actor asks the restorer instead.
-        let restores = !options.is_eventual
-            && start.protection.backup.as_ref().is_some_and(|it| it.settings.restore_if_empty);
-        let founds = options.founds && !restores;
         let Opened { identity, log, log_writer, mut kv } =
-            open::open_releasing_reserve(&NodeOptions { founds, ..options.clone() }, &env)?;
+            open::open_releasing_reserve(&options, &env)?;
         kv.set_compression(start.compression);
         let space =
             Space::open(env.disk.clone(), space_limits(&options, &start), env.metrics.clone())
@@ -69,8 +66,8 @@ impl Node {
         startup.spawner.spawn(create_root(context.clone()));
         let raft = startup.start_raft(&context, &log);
         let (uploader, restorer) = startup.start_backup(&context, &raft).unzip();
-        let bootstrap =
-            restorer.clone().filter(|_| restores).map_or(raft.clone().recipient(), Addr::recipient);
+        // With a backup location, the restorer decides whether a new cluster is empty.
+        let bootstrap = restorer.clone().map_or(raft.clone().recipient(), Addr::recipient);
         let membership = startup.start_membership(&context, &raft, bootstrap, &subscriptions);
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
@@ -82,6 +79,10 @@ impl Node {
         let replica = startup.start_replica(&context, &mut gateway).await;
         if startup.start.checks_health {
             startup.spawner.spawn(check_health(gateway.clone()));
+        }
+        let NodeOptions { founds, cluster, seeds, .. } = &startup.options;
+        if *founds && cluster.len() + seeds.len() <= 1 {
+            context.until_first_decision().await;
         }
         let Startup { arbiters, tasks, .. } = startup;
         Ok(Node { gateway, uploader, context, raft_addr, actors, arbiters, tasks, scrub, replica })

@@ -29,8 +29,10 @@ use crate::actors::peer::versions::Versions;
 use crate::actors::peer::{Spawner, TaskOwner};
 use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::history::Histories;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
+use crate::actors::raft::members::first_start::FirstStart;
 use crate::actors::raft::members::root_password::RootPassword;
 use crate::actors::raft::parts::{Backup, Disks, Restart};
 use crate::actors::raft::read::rounds::Rounds;
@@ -242,10 +244,12 @@ impl Startup {
             disks,
             stalls: Default::default(),
             conditions: Default::default(),
+            histories: Arc::new(Histories::new(self.reader.clone(), self.log.clone())),
             pauses: Default::default(),
             log_needs: Arc::default(),
             backup,
             recovery: Default::default(),
+            first_start: FirstStart::new(start.listen_time),
             restart: Restart { check: start.start_check.clone(), ..Restart::default() },
             drain: Arc::new(Drain::new(start.drain_timeout)),
             write_queue: Arc::new(write_queue),
@@ -324,8 +328,7 @@ impl Startup {
         let service = PeerService {
             context: context.clone(),
             invitation: raft.clone().recipient(),
-            removal: raft.clone().recipient(),
-            log_regression: raft.clone().recipient(),
+            exclusion: raft.clone().recipient(),
             join: membership.clone().recipient(),
             remove: membership.clone().recipient(),
             transfer: membership.clone().recipient(),

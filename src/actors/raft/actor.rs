@@ -6,8 +6,8 @@
 //! ```text
 //! start ──▶ bootstrap node? write the first entries ──▶ serving ──▶ closing: transfer leadership, stop
 //!   │                                                    │   ▲
-//!   └─ removed, corrupt, or lost acknowledged  ◀─ notified   └── invited: wipe, new incarnation
-//!      entries: no Raft, stale reads only (super::members::removal)
+//!   └─ removed, corrupt, outdated or diverged  ◀─ notified   └── invited: wipe, new incarnation
+//!      no Raft (super::members::removal)
 //! ```
 
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::batching::propose::{BatchSequence, ProposalObservers, RaftHandle};
 use super::check_in;
 use super::context::Context;
+use super::history::Openings;
 use super::leadership;
 use super::leadership::{apply_stall, fitness, heartbeats, log_stall};
 use super::log_store::{LogObservers, LogStore};
@@ -42,7 +43,7 @@ use super::write::probe;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::messages::diagnostics::Backlog;
-use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
+use crate::actors::messages::internal::{AbortReceive, Close, WipeLog, WipeStore};
 use crate::actors::messages::{GetMembers, GetStatus, Members, RequestError};
 use crate::actors::peer::Spawner;
 use crate::storage::identity::Standing;
@@ -112,6 +113,7 @@ impl Shared {
         if !identity.standing.takes_part() {
             observer::notify(identity.node_id, Event::StartedWithoutRaft);
             removal::log_status(&identity);
+            self.context.storage.do_send(AbortReceive);
             return Ok(());
         }
         let log = self.context.log.load_full().ok_or("the log is not open")?;
@@ -141,10 +143,10 @@ impl Shared {
         };
         let (log_actor, sequence) = (self.log_actor.clone(), batch_sequence.clone());
         let log_store = LogStore::new((*log).clone(), log_actor, sequence, log_end, observers);
+        let is_new = identity.standing == Standing::Founder
+            && self.write_initial_entries(&log_store).await?;
+        let log_store = log_store.with_openings(Openings::new(&self.context, is_new));
         let network = NetworkFactory::new(&self.context, signals, log_store.clone());
-        if identity.standing == Standing::Founder {
-            self.write_initial_entries(&log_store).await?;
-        }
         let store_generation = self.context.store_generation.load(Ordering::Acquire);
         let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64()));
         let state_machine = StateMachine::new(
@@ -258,6 +260,7 @@ impl Shared {
         let generation = generation.map_err(|error| storage_error(error.to_string()))?;
         self.context.store_generation.store(generation, Ordering::Release);
         self.context.freshness.forget();
+        self.context.histories.forget();
         self.context.reachability.forget();
         self.context.fatal_cause.forget();
         self.context.log_clock.forget();

@@ -14,6 +14,7 @@ use super::format;
 use super::read::wait_applied;
 use super::state_machine::committed;
 use super::types::Entry;
+use super::write::Attempt;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::InstallRestored;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -47,6 +48,14 @@ impl Context {
         wait_applied(self, index, deadline).await.is_ok() && self.leadership() == Some(leadership)
     }
 
+    /// Commits [`Operation::RecordFork`], and returns whether that has succeeded.
+    pub(crate) async fn record_fork(&self, unix_ms: u64) -> bool {
+        let Ok(raft) = self.raft() else { return false };
+        let (operation, timeout) =
+            (Operation::RecordFork { unix_ms }, self.timing.no_leader_timeout());
+        matches!(self.submit(&raft, operation, timeout).await, Attempt::Done(_))
+    }
+
     /// Tries to commit a command that changes nothing.
     pub(crate) async fn commit_tick(&self) {
         if let Ok(raft) = self.raft() {
@@ -73,8 +82,9 @@ pub(crate) fn decode_entry(
 
 pub(crate) fn has_commands(entry: &LogEntry) -> bool {
     planted(PlantedBug::ObjectEndsWithBlank)
-        || format::decode::<Entry>(&entry.payload)
-            .is_ok_and(|it| matches!(it.payload, EntryPayload::Normal(_)))
+        || format::decode::<Entry>(&entry.payload).is_ok_and(
+            |it| matches!(it.payload, EntryPayload::Normal(batch) if batch.leadership().is_none()),
+        )
 }
 
 /// Returns whether an entry has no command other than ticks.

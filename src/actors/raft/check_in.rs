@@ -31,10 +31,12 @@ pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             context.next_tick(context.timing.retry_pause()).await;
             continue;
         };
-        let sent = Instant::now();
+        let (sent, applied_before) = (Instant::now(), *context.applied.borrow());
         if leader != context.own_id()
             && let Some(index) = request_read_index(&context, &raft, leader, &node).await
             && context.is_running(&raft)
+            // A leader that has gone back in time says nothing about the age of this state.
+            && index + 1 >= applied_before
         {
             let applied = *context.applied.borrow();
             context.freshness.note_committed(sent, index + 1, applied);

@@ -26,9 +26,11 @@ pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTR
 use super::batching::propose::RaftHandle;
 use super::conditions::Conditions;
 use super::freshness::Freshness;
+use super::history::Histories;
 use super::leadership::apply_stall::Stalls;
 use super::leadership::failure_tracker::FailureTracker;
 use super::log_needs::NeedsTable;
+use super::members::first_start::FirstStart;
 use super::members::not_ready::NotReadyReason;
 use super::members::root_password::RootPassword;
 use super::parts::{Backup, Disks, Elections, Recovery, Restart};
@@ -97,10 +99,12 @@ pub struct Context {
     pub disks: Disks,
     pub stalls: Stalls,
     pub conditions: Conditions,
+    pub histories: Arc<Histories>,
     pub pauses: Pauses,
     pub log_needs: Arc<NeedsTable>,
     pub backup: Backup,
     pub recovery: Recovery,
+    pub(crate) first_start: FirstStart,
     pub restart: Restart,
     pub drain: Arc<Drain>,
     pub write_queue: Arc<WriteQueue>,
@@ -120,7 +124,7 @@ impl Context {
         let standing = self.identity.borrow().standing;
         if let Some(why) = non_participation_reason(standing) {
             let reason = match standing {
-                Standing::Damaged => why.to_owned(),
+                Standing::Damaged | Standing::Diverged => why.to_owned(),
                 _ => format!("{why}; it must rejoin before it can serve requests"),
             };
             return Err(RequestError::NotReady { reason });
@@ -333,14 +337,19 @@ impl Context {
 /// The error text of a node whose data is corrupt.
 pub const DAMAGED: &str = "this node's data is corrupt: it does not participate until its peers replace the data, which requires a reachable quorum";
 
+/// The error text of a node whose history has forked from that of its cluster.
+pub const DIVERGED: &str = "this node has another history than its cluster, because members were started from older disk snapshots \
+    or from copies; it serves nothing and keeps its files. `conuresh doctor` says how to keep either history";
+
 /// Returns the reason why a node with this status does not participate in Raft, if any.
 fn non_participation_reason(standing: Standing) -> Option<&'static str> {
     match standing {
         Standing::Removed => Some("this node was removed from its cluster"),
         Standing::LogRegressed => Some(
-            "this node has lost entries that it had acknowledged: give it an empty data directory, or remove \
-             it from the cluster first",
+            "this node has lost entries that it had acknowledged, or is a clone: give it an empty data directory, or \
+             remove it from the cluster first",
         ),
+        Standing::Diverged => Some(DIVERGED),
         Standing::Damaged => Some(DAMAGED),
         Standing::Invited | Standing::Founder | Standing::Resetting | Standing::Restoring => None,
     }

@@ -11,12 +11,15 @@ use tokio::time::Instant;
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::format::{Invalid, require};
+use super::history::{Evidence, History, Relation, unreadable};
 use super::leadership::takeover;
 use super::observer::{self, Event};
 use super::replication::transfer;
-use super::rpc::{AppendEntriesResponse, Response, VoteRequest};
+use super::rpc::{AppendEntriesResponse, LeaderRequest, Response, VoteRequest};
+use super::serve::log_snapshot_failure;
 use super::types::{RaftLogId, SnapshotMeta, TypeConfig, Vote, log_id};
 use crate::actors::messages::RequestError;
+use crate::actors::peer::handshake::PeerInfo;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{LogId, NodeId};
 
@@ -32,6 +35,35 @@ impl Follower<'_> {
     pub(crate) fn new(context: &Context) -> Result<Follower<'_>, RequestError> {
         let raft = context.raft()?;
         Ok(Follower { context, id: *raft.node_id(), raft })
+    }
+
+    /// Serves a leader's request, if its log continues this node's.
+    pub(crate) async fn follow(
+        &self,
+        leader: &PeerInfo,
+        history: &History,
+        request: LeaderRequest,
+    ) -> Result<Response, RequestError> {
+        let histories = &self.context.histories;
+        match histories.compare_with_leader(|| leader.into(), history).map_err(unreadable)? {
+            Relation::Compatible => {}
+            Relation::Forked => return Ok(Response::Forked),
+            Relation::Unknown => return Ok(Response::HistoryNeeded),
+        }
+        let has_other_entries = matches!(&request, LeaderRequest::Append(rpc) if histories.has_other_version_of(&rpc.entries));
+        if has_other_entries {
+            histories.findings.note_fork(leader.into(), Evidence::Entries);
+        }
+        if histories.findings.fork_with(leader.node_id) == Some(Evidence::Entries) {
+            return Ok(Response::Forked);
+        }
+        match request {
+            LeaderRequest::Append(rpc) => self.append(rpc).await,
+            LeaderRequest::Heartbeat(rpc) => self.heartbeat(rpc).await,
+            LeaderRequest::SnapshotEnd { transfer, vote, meta } => {
+                Box::pin(self.install_snapshot(leader, transfer, vote, meta)).await
+            }
+        }
     }
 
     pub(crate) async fn append(
@@ -83,6 +115,18 @@ impl Follower<'_> {
     }
 
     pub(crate) async fn install_snapshot(
+        &self,
+        leader: &PeerInfo,
+        transfer: u64,
+        vote: Vote,
+        meta: SnapshotMeta,
+    ) -> Result<Response, RequestError> {
+        log::info!("received a snapshot from {}", leader.name);
+        let result = self.install(transfer, vote, meta).await;
+        result.inspect_err(|error| log_snapshot_failure(leader, error))
+    }
+
+    async fn install(
         &self,
         transfer: u64,
         vote: Vote,
@@ -172,13 +216,22 @@ impl Follower<'_> {
         )
     }
 
-    /// Converts a vote request for openraft, unless no candidate can have sent it.
-    fn candidacy(&self, rpc: VoteRequest) -> Result<raft::VoteRequest<TypeConfig>, Invalid> {
+    /// Converts a vote request for openraft, unless no candidate can have sent it, or its leadership would fork the history.
+    fn candidacy(&self, rpc: VoteRequest) -> Result<raft::VoteRequest<TypeConfig>, RequestError> {
         let VoteRequest { vote, last_log_id, leadership_transfer } = rpc;
         require(
             !vote.committed && vote.leader_id.voted_for != self.id,
             "the sender is not another candidate",
         )?;
+        let findings = &self.context.histories.findings;
+        if findings.fork_with(vote.leader_id.voted_for).is_some() {
+            let reason = "the candidate has another history than this node".into();
+            return Err(RequestError::NotReady { reason });
+        }
+        if let Some(name) = findings.member_ahead_of(last_log_id.as_ref().map(log_id)) {
+            let reason = format!("the candidate lacks committed entries that {name} has");
+            return Err(RequestError::NotReady { reason });
+        }
         let leadership_transfer_from = self.transferring_leader(&vote, leadership_transfer);
         Ok(raft::VoteRequest { vote, last_log_id, leadership_transfer_from })
     }

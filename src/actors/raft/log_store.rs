@@ -20,6 +20,7 @@ use super::batching::propose::BatchSequence;
 use super::blocking::read_from_disk;
 use super::format;
 use super::freshness::ApplyLag;
+use super::history::Openings;
 use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, is_tick, log_id, raft_log_id};
 use crate::actors::fatal_cause::FatalCause;
@@ -48,6 +49,7 @@ pub struct LogStore {
     batch_sequence: Arc<BatchSequence>,
     end: watch::Sender<u64>,
     observers: LogObservers,
+    openings: Option<Openings>,
     /// Whether it keeps openraft's contract to the letter, which only the tests of that contract ask for.
     pub(super) is_conformant: bool,
     /// The indexes of the membership entries that were appended, until they are applied.
@@ -88,7 +90,20 @@ impl LogStore {
         observers: LogObservers,
     ) -> LogStore {
         let (is_conformant, membership_indexes) = (false, Arc::default());
-        LogStore { log, actor, batch_sequence, end, observers, is_conformant, membership_indexes }
+        LogStore {
+            log,
+            actor,
+            batch_sequence,
+            end,
+            observers,
+            openings: None,
+            is_conformant,
+            membership_indexes,
+        }
+    }
+
+    pub(super) fn with_openings(self, openings: Option<Openings>) -> LogStore {
+        LogStore { openings, ..self }
     }
 
     /// Returns the index of the next entry.
@@ -290,7 +305,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 self.membership_indexes.lock().insert(entry.log_id.index);
             }
         };
-        let encoded = encode_entries(entries.into_iter().inspect(announce))?;
+        let identify = |mut entry: Entry| {
+            self.openings.iter().for_each(|openings| openings.identify(&mut entry, &self.log));
+            entry
+        };
+        let encoded = encode_entries(entries.into_iter().map(identify).inspect(announce))?;
         // This wait blocks all of Raft on this node, so a leader applies backpressure much earlier (`propose.rs`).
         if !self.log.has_room_for(&encoded) {
             persist(&self.actor).await?;

@@ -15,6 +15,7 @@
 //! * `applied_log`: applied entries that the backup reads from other members;
 //! * `pinned`: pinned states for reads and backups;
 //! * [`rpc`], `serve` and `follower`: the RPCs between peers, and their handlers;
+//! * [`history`]: the check that two members have not forked;
 //! * `replication`: the links that carry those RPCs;
 //! * `relay`: requests about one node that another member passes on;
 //! * `report` and `survey`: each member's report on itself, and the quorum check;
@@ -42,6 +43,7 @@ mod follower;
 mod format;
 pub(crate) mod freshness;
 mod full_disks;
+pub mod history;
 mod link_test;
 
 pub(crate) mod leadership;

@@ -17,10 +17,11 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use tokio::time::{Instant, timeout_at};
 
-use super::context::{Context, DAMAGED};
+use super::context::{Context, DAMAGED, DIVERGED};
 use super::types::{Raft, log_id};
 use crate::actors::messages::{Consistency, Read, RequestError};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::KvSnapshot;
 use crate::types::LogId;
 
@@ -155,9 +156,15 @@ pub(super) async fn wait_applied(
 }
 
 fn stale_read(context: &Context, max_stale: Option<Duration>) -> Result<Pinned, RequestError> {
-    let cluster_id = context.identity.borrow().cluster_id;
+    let Identity { cluster_id, standing, .. } = *context.identity.borrow();
+    if standing == Standing::Diverged {
+        return Err(RequestError::NotReady { reason: DIVERGED.into() });
+    }
     if let Some(reason) = context.not_ready.get(cluster_id) {
         return Err(RequestError::NotReady { reason });
+    }
+    if !cluster_id.is_some() {
+        context.raft()?;
     }
     // A stale read needs no running Raft: a removed node still serves its data, unless its store could not be opened.
     if context.reader.is_placeholder() {

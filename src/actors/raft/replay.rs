@@ -188,7 +188,7 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
 }
 
 /// Returns the index after the last entry of the log that is known to be committed.
-fn committed_end(log: &Log) -> Option<u64> {
+pub(super) fn committed_end(log: &Log) -> Option<u64> {
     let committed = log.committed()?;
     // A crash may have lost the committed entry. Earlier entries of the same leader are committed too.
     let index = committed.index.min(log.state().last?.index);

@@ -15,10 +15,14 @@ use super::voters::Voters;
 use crate::actors::messages::diagnostics::{Backlog, StorageState};
 use crate::api::health::RunningTask;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
+use crate::storage::identity::Standing;
 use crate::types::{AlarmKind, NodeId};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The time for which a fork of the backup is reported. It is the default retention of the lost writes.
+const FORK_REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
 
 /// The state of one member. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -58,6 +62,13 @@ pub struct Report {
     /// Whether that cluster is silent, and has not been replaced yet.
     pub is_recovery_provisional: bool,
     pub is_corrupt: bool,
+    /// Whether it has stopped because it has another history than a leader.
+    pub is_diverged: bool,
+    /// The nodes that have another history than this member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forked_peers: Vec<String>,
+    /// A member that has committed entries which this one lacks, so that it does not campaign.
+    pub member_ahead: Option<String>,
     pub backup_location: Option<String>,
     /// The random number in the names of all timelines of its process.
     pub backup_writer: Option<u32>,
@@ -104,6 +115,8 @@ pub struct Leadership {
     pub alarms: Vec<(AlarmKind, NodeId)>,
     pub backup: Option<BackupStatus>,
     pub recent_elections: usize,
+    /// The time at which the backup has shown that the store went back, if that was recent.
+    pub forked_at_ms: Option<u64>,
 }
 
 /// The state of a member for which entries have waited too long.
@@ -183,6 +196,11 @@ impl Context {
             old_members,
             is_recovery_provisional,
             is_corrupt: self.is_damaged(),
+            is_diverged: self.identity.borrow().standing == Standing::Diverged,
+            forked_peers: Vec::from_iter(
+                self.histories.findings.forked_peers().into_iter().map(|it| it.name),
+            ),
+            member_ahead: self.member_ahead(),
             backup_location: self.backup.location.clone(),
             backup_writer: self.backup.writer,
             standby_backup: backup.filter(|it| matches!(it.state, BackupState::Standby)),
@@ -232,6 +250,9 @@ impl Context {
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
             backup: self.backup.status.lock().clone(),
             recent_elections: self.elections.count_recent(),
+            forked_at_ms: self.reader.snapshot().forked_at_ms().ok().flatten().filter(|ms| {
+                u128::from(self.clock.unix_ms().abs_diff(*ms)) < FORK_REPORTED_FOR.as_millis()
+            }),
         };
         Some((status.term, leadership))
     }

@@ -7,6 +7,8 @@
 //! Bincode numbers variants by position. New variants must therefore be appended, and may be sent only at the protocol
 //! level that introduced them or later ([`crate::types::Level`]).
 
+mod leader_request;
+
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -14,7 +16,9 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::leader_request::LeaderRequest;
 use super::format;
+use super::history::History;
 use super::types::{ENVELOPE_BYTES, RaftLogId, SnapshotMeta, TypeConfig, Vote, expected_bytes};
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::entry::ProposalId;
@@ -191,6 +195,12 @@ pub enum Request {
     Drain,
     /// Requests the protections of a node that is about to be invited. From protocol version 14 on, at any level.
     Protections,
+    /// A request that only a leader sends, with the end of its history. From level 14 on, it replaces the plain forms.
+    FromLeader(History, LeaderRequest),
+    /// Exchanges the whole histories of two nodes of one cluster.
+    CompareHistory(History),
+    /// Asks a node without a cluster what it is about to do. From protocol version 14 on, at any level.
+    Intent,
 }
 
 /// The response to the corresponding [`Request`].
@@ -281,6 +291,13 @@ pub enum Response {
     },
     /// The node's protections, in JSON.
     Protections(String),
+    History(History),
+    /// The responder lags by more terms than the leader has sent, and needs a `CompareHistory` first.
+    HistoryNeeded,
+    /// The responder has another history than the leader.
+    Forked,
+    /// The node's intent, in JSON.
+    Intent(String),
 }
 
 /// A candidate's request for a vote or a pre-vote.
@@ -330,7 +347,9 @@ impl Request {
     pub fn expected_bytes(&self) -> usize {
         ENVELOPE_BYTES
             + match self {
-                Request::Append(rpc) => expected_bytes(&rpc.entries),
+                Request::Append(rpc) | Request::FromLeader(_, LeaderRequest::Append(rpc)) => {
+                    expected_bytes(&rpc.entries)
+                }
                 Request::SnapshotPiece { piece, .. } => piece.len(),
                 Request::Write { operation, .. }
                 | Request::TrackedWrite { operation, .. }
@@ -369,6 +388,7 @@ impl Request {
                 | Request::Lineage
                 | Request::Padding(_)
                 | Request::Protections
+                | Request::Intent
         )
     }
 }

@@ -14,7 +14,7 @@ use super::follower::Follower;
 use super::leadership::{apply_stall, takeover};
 use super::members::assigned_id::AssignId;
 use super::members::callers;
-use super::members::removal::{NoteLogRegression, NoteRemoval};
+use super::members::removal::Exclude;
 use super::read::backpressure;
 use super::read::quorum::{self, TermReport};
 use super::read::rounds::{Round, confirm};
@@ -29,6 +29,7 @@ use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::identity::Standing;
 use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
@@ -60,8 +61,7 @@ pub(crate) struct PeerService {
     pub invitation: Recipient<Invitation>,
     pub assign_id: Recipient<AssignId>,
     pub self_join: Recipient<SelfJoin>,
-    pub removal: Recipient<NoteRemoval>,
-    pub log_regression: Recipient<NoteLogRegression>,
+    pub exclusion: Recipient<Exclude>,
     pub join: Recipient<Join>,
     pub remove: Recipient<Remove>,
     pub transfer: Recipient<Transfer>,
@@ -144,9 +144,7 @@ impl PeerService {
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::SnapshotEnd { transfer, vote, meta } => {
-                log::info!("received a snapshot from {}", info.name);
-                let result = self.follower()?.install_snapshot(transfer, vote, meta).await;
-                result.inspect_err(|error| log_snapshot_failure(info, error))
+                self.follower()?.install_snapshot(info, transfer, vote, meta).await
             }
             Request::ClientWrite {
                 operation,
@@ -227,17 +225,19 @@ impl PeerService {
             Request::Drain => {
                 Ok(Response::Drain { is_complete: self.context.drain.poll(DrainCause::Removal) })
             }
-            Request::Removed { node_id } => {
-                self.removal
-                    .send(NoteRemoval { node_id })
-                    .await
-                    .map_err(|_| RequestError::closing())?;
-                Ok(Response::Done)
-            }
+            Request::Removed { node_id } => self.exclude(node_id, Standing::Removed).await,
             Request::LogRegressed { node_id, acknowledged } => {
-                let note = NoteLogRegression { node_id, acknowledged };
-                self.log_regression.send(note).await.map_err(|_| RequestError::closing())?;
-                Ok(Response::Done)
+                log::error!(
+                    "log regression detected: this node had acknowledged entries up to index {acknowledged}, but some of them are missing"
+                );
+                self.exclude(node_id, Standing::LogRegressed).await
+            }
+            Request::FromLeader(history, request) => {
+                self.follower()?.follow(info, &history, request).await
+            }
+            Request::CompareHistory(theirs) => self.context.answer_comparison(info.into(), &theirs),
+            Request::Intent => {
+                to_json(&*self.context.first_start.intent.lock()).map(Response::Intent)
             }
             Request::AskClock => Ok(Response::Clock {
                 wall_ms: self.context.clock.unix_ms(),
@@ -260,6 +260,11 @@ impl PeerService {
                 takeover::handle_failure_query(&self.context, leader).await
             }
         }
+    }
+
+    async fn exclude(&self, node_id: NodeId, standing: Standing) -> Result<Response, RequestError> {
+        let excluded = self.exclusion.send(Exclude { node_id, standing }).await;
+        excluded.map(|()| Response::Done).map_err(|_| RequestError::closing())
     }
 
     fn follower(&self) -> Result<Follower<'_>, RequestError> {

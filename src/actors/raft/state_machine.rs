@@ -148,7 +148,10 @@ impl Drop for StateMachine {
 pub(super) fn committed(entry: Entry) -> Result<Committed, io::Error> {
     let id = log_id(&entry.log_id);
     let payload = match entry.payload {
-        EntryPayload::Normal(batch) => return Ok(Committed::Commands { id, batch }),
+        EntryPayload::Normal(batch) => match batch.leadership() {
+            Some(leadership) => Payload::Opening(leadership),
+            None => return Ok(Committed::Commands { id, batch }),
+        },
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Membership(membership) => {
             let members = membership.nodes().map(|(id, _)| *id).collect();

@@ -117,6 +117,7 @@ pub(crate) fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
 pub(super) fn is_tick(entry: &Entry) -> bool {
     let openraft::EntryPayload::Normal(batch) = &entry.payload else { return false };
     batch.len_bytes() <= ENVELOPE_BYTES
+        && batch.leadership().is_none()
         && batch.open().is_ok_and(|all| all.iter().all(|it| it.operation == Operation::Tick))
 }
 

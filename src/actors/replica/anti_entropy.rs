@@ -93,6 +93,9 @@ impl Core {
                 continue;
             };
             peer_found_at = Instant::now();
+            if self.outdated.are_held() {
+                continue;
+            }
             // The backoff can be longer than the time for which a merge waits for progress.
             let is_awaited = !was_full && self.is_merging() && self.reaches_merged_keys(&replica);
             if Instant::now() < next_scan_at && !is_resyncing && !is_awaited {
@@ -290,6 +293,7 @@ impl Core {
                 |record: &ReplicatedRecord| to.as_ref().is_none_or(|to| record.key <= *to);
             let count = records.iter().take_while(|record| is_in_step(record)).count();
             let step_records: Vec<ReplicatedRecord> = records.drain(..count).collect();
+            self.check_outdated_writes((&after, &to), &peer_state, &step_records)?;
             let is_last = to == *end;
             let sync_state =
                 SyncState { vector: min_vector.clone(), settled: scan.horizon.clone() };

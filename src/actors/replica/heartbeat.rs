@@ -23,8 +23,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_HEARTBEATS_PER_TICK: usize = 8;
 
 /// The heartbeat interval for a reachable member with the same data. Writes are streamed without waiting for a
-/// heartbeat.
-const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// heartbeat. With the delay of a tick, it is shorter than the time for which a member that has lost its disk listens.
+const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// The maximum heartbeat interval of a node that learns its address from responses. An incoming message normally
 /// postpones the next heartbeat. Without this limit, requests that still reach a moved node through its seed name could

@@ -112,6 +112,10 @@ impl Core {
         if self.departure.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
             return Ok(());
         }
+        if merge == Merge::Join {
+            self.outdated.release();
+            self.publish_state(&replica);
+        }
         let (name, ours) = (&header.from, self.store_ids()?);
         self.note_contact(header, &ours, theirs).await?;
         let is_same_store = ours.intersects(theirs);

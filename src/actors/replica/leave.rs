@@ -44,6 +44,16 @@ const FORCE_REMEDY: &str =
 
 type ClosedGate = OwnedRwLockWriteGuard<()>;
 
+/// The evidence that suffices to remove a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// Another member has all its writes.
+    AfterHandover,
+    /// That, or it appears to be dead. A port that refuses connections does not prove that it took no further writes.
+    AlsoIfDead,
+    Forced,
+}
+
 /// The progress of this node's departure from its store.
 #[derive(Default)]
 pub(super) struct Departure {
@@ -57,11 +67,11 @@ impl Core {
     pub(crate) async fn remove(
         &self,
         name: Option<String>,
-        is_forced: bool,
+        removal: Removal,
     ) -> Result<(), RequestError> {
         match name {
-            Some(name) if name != self.options.name => self.remove_other(&name, is_forced).await,
-            _ => self.leave(is_forced).await,
+            Some(name) if name != self.options.name => self.remove_other(&name, removal).await,
+            _ => self.leave(removal == Removal::Forced).await,
         }
     }
 
@@ -169,11 +179,16 @@ impl Core {
         Ok(())
     }
 
-    async fn remove_other(&self, name: &str, is_forced: bool) -> Result<(), RequestError> {
-        let member = self.find_member(name)?;
+    async fn remove_other(&self, name: &str, removal: Removal) -> Result<(), RequestError> {
+        let (member, is_forced) = (self.find_member(name)?, removal == Removal::Forced);
         let result = match self.send_request(&member, SyncRequestBody::Hello).await {
             Ok(_) => self.request_leave(name, &member, is_forced).await,
-            Err(error) => self.check_dead(name, &member, &error).await,
+            Err(error) if removal == Removal::AlsoIfDead => {
+                self.check_dead(name, &member, &error).await
+            }
+            Err(error) => Err(refusal(format!(
+                "{name} stays a member: it is unreachable ({error}), so it cannot hand over its writes. Make it reachable and try again"
+            ))),
         };
         match result {
             Err(error) if !is_forced => return Err(error),

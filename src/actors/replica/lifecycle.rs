@@ -19,7 +19,8 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::JoinFailure;
 use crate::eventual::NodeState::{
-    self, Alone, Fetching, Founding, Left, Member, Merging, Seeking, Standalone, Syncing, Unlinked,
+    self, Alone, Fetching, Founding, Left, Member, Merging, Outdated, Seeking, Standalone, Syncing,
+    Unlinked, Unrestored,
 };
 use crate::eventual::step::Step;
 use crate::eventual::{Members, Origin, StoreIds, Vector};
@@ -27,9 +28,6 @@ use crate::storage::kv::replica::Replica;
 
 /// The time for which a new node waits for its seeds before it accepts writes.
 const SEED_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The time within which a reachable store calls a member that has restarted. It exceeds the idle heartbeat interval.
-const FOUNDING_TIME: Duration = Duration::from_secs(5);
 
 /// The time without progress after which a node that had a store stops waiting for the keys of a merged one.
 const MERGE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +60,10 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     pub(crate) fn has_started(&self) -> bool {
         *self.has_started.borrow()
+    }
+
+    pub(super) fn is_declared_standalone(&self) -> bool {
+        self.is_declared_standalone.get()
     }
 
     pub(crate) fn set_started_empty(&self, is_empty: bool) {
@@ -143,15 +145,15 @@ impl Core {
 
     pub(crate) fn publish_state(&self, replica: &Replica) {
         self.env.local.set_state(match self.lifecycle.node_state.get() {
-            state @ (Syncing | Standalone) => state,
+            state @ (Syncing | Standalone) if !self.outdated.are_held() => state,
             _ if replica.is_apart => Left,
-            Alone if self.may_be_wiped() && self.started.elapsed() < FOUNDING_TIME => Founding,
-            state => state,
+            _ if self.outdated.are_held() => Outdated,
+            state => self.first_start_state(state, replica).unwrap_or(state),
         });
     }
 
     /// Returns whether this node has started empty, and no Raft cluster says where it belongs.
-    fn may_be_wiped(&self) -> bool {
+    pub(super) fn may_be_wiped(&self) -> bool {
         self.lifecycle.started_empty.get() && self.raft_cluster_id.get().is_none()
     }
 
@@ -264,7 +266,7 @@ impl Core {
             && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
             && self.raft_cluster_id.get().is_none();
         let is_unlinked = match self.env.local.state() {
-            Alone | Founding => is_replacement || self.may_be_wiped(),
+            Alone | Founding | Unrestored => is_replacement || self.may_be_wiped(),
             Member => is_replacement,
             _ => false,
         };
@@ -279,6 +281,7 @@ impl Core {
         let _transition = self.lifecycle.transition.lock().await;
         self.lifecycle.initial_sync.borrow_mut().restart([].iter());
         self.lifecycle.merge_progress_at.take();
+        self.outdated.release();
         match self.lifecycle.node_state.get() {
             Syncing => self.enter(Fetching).await,
             Standalone => self.enter(Member).await,
@@ -297,7 +300,12 @@ impl Core {
         let state = self.lifecycle.node_state.get();
         let awaits_only_seeds =
             matches!(state, Syncing | Fetching) && self.env.local.wait.load().is_only_for_seeds();
-        if has_members && !matches!(state, Unlinked | Seeking) && !awaits_only_seeds {
+        let is_unrestored = self.env.local.state() == Unrestored;
+        if has_members
+            && !matches!(state, Unlinked | Seeking)
+            && !awaits_only_seeds
+            && !is_unrestored
+        {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"
             );

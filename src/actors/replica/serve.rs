@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use super::leave::Removal;
 use super::wire::Merge;
 use super::{Core, ReplicaActor, VERSIONS_PER_YIELD, not_ready};
 use crate::actors::messages::RequestError;
@@ -12,7 +13,7 @@ use crate::actors::messages::internal::Close;
 use crate::actors::messages::relay::{RelayError, RelayRequest};
 use crate::actors::messages::replica::{
     AwaitVersion, DataDigest, DeclareStandalone, Exchange, FollowCluster, ForceLeave, GetDigest,
-    GetLives, GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
+    GetLives, GetReplicas, GetStoreId, JoinReplica, Leave, RemoveFormerMember, SurveyReplicas,
 };
 use crate::eventual::{OriginHistory, StoreId};
 use crate::storage::kv::replica::Digest;
@@ -66,7 +67,7 @@ impl Handler<Leave> for ReplicaActor {
 
     fn handle(&mut self, Leave { name }: Leave, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.remove(name, false).await })
+        Box::pin(async move { core.remove(name, Removal::AfterHandover).await })
     }
 }
 
@@ -75,7 +76,20 @@ impl Handler<ForceLeave> for ReplicaActor {
 
     fn handle(&mut self, ForceLeave(leave): ForceLeave, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.remove(leave.name, true).await })
+        Box::pin(async move { core.remove(leave.name, Removal::Forced).await })
+    }
+}
+
+impl Handler<RemoveFormerMember> for ReplicaActor {
+    type Result = ResponseFuture<Result<(), RequestError>>;
+
+    fn handle(
+        &mut self,
+        RemoveFormerMember(name): RemoveFormerMember,
+        _: &mut Self::Context,
+    ) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.remove(Some(name), Removal::AlsoIfDead).await })
     }
 }
 

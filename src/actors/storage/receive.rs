@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::StorageActor;
 use super::reorder::ReorderBuffer;
 use crate::actors::messages::internal::{
-    BeginReceive, DropReceived, FinishReceive, Install, InstallRestored, Receive,
+    AbortReceive, BeginReceive, DropReceived, FinishReceive, Install, InstallRestored, Receive,
 };
 use crate::actors::messages::snapshot::{
     GetReceiverState, PendingSnapshot, ReceiverState, ResumeReceive, SnapshotOffer,
@@ -398,5 +398,13 @@ impl Handler<DropReceived> for StorageActor {
 
     fn handle(&mut self, message: DropReceived, _: &mut Self::Context) {
         self.received.remove(&message.transfer);
+    }
+}
+
+impl Handler<AbortReceive> for StorageActor {
+    type Result = ();
+
+    fn handle(&mut self, _: AbortReceive, _: &mut Self::Context) {
+        self.abort_receiving();
     }
 }

@@ -14,9 +14,12 @@ use conure_base::config;
 use conure_node::actors::messages::archive::Target;
 use conure_node::actors::raft::members::bootstrap::membership_of_one;
 use conure_node::actors::raft::members::recover::encode_predecessors;
+use conure_shell::shell::backup::EVENTUAL_EXTENSION;
 use conure_storage::storage::TreeId;
 use conure_storage::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
-use conure_storage::storage::backup::restore::{NewNode, Predecessors, RestoreError, restore};
+use conure_storage::storage::backup::restore::{
+    NO_PREDECESSORS, NewNode, Predecessors, RestoreError, restore,
+};
 use conure_storage::storage::bolt::read::{BoltError, GZIP_MAGIC};
 use conure_storage::storage::encryption::Keyring;
 use conure_storage::storage::encryption::stream::{self, Decryptor};
@@ -31,6 +34,7 @@ pub use self::report::{
 };
 use crate::keys::KeySource;
 use crate::offline::{Failure, Verdict, data_dir, format_count, open_target, run_tool, tree_name};
+use crate::serve::EVENTUAL_DIR;
 use crate::{from_etcd, location};
 
 /// Buffer size for reading a backup.
@@ -114,7 +118,7 @@ struct Source {
     /// Backup file, - for standard input, or the location of a continuous backup
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// Snapshot from `etcdctl snapshot save`, or the data directory of a stopped etcd
+    /// Snapshot from `etcdctl snapshot save`, or the data directory of an etcd that was stopped cleanly
     #[arg(long, value_name = "FILE")]
     from_etcd: Option<PathBuf>,
 }
@@ -144,32 +148,54 @@ pub fn run_verify(args: &VerifyArgs) -> ExitCode {
         if let Some(text) = location::as_location(&args.file) {
             return location::verify(text, keys, args.json, out);
         }
-        let opened = open(&args.file, &keys).map_err(|error| read_error(&args.file, error));
-        let verified = opened.and_then(|input| match verify_input(&args.file, input, &keys) {
-            Err(BackupError::Read { offset, source }) => {
-                Err(format!("{} at byte {offset}", read_error(&args.file, source)))
+        let (mut verdict, mut document, mut text) = verify_file(&args.file, &keys, args.json, out)?;
+        if let Some(second) = eventual_backup_beside(&args.file) {
+            let (second_verdict, second_document, second_text) =
+                verify_file(&second, &keys, args.json, out)?;
+            if matches!(second_verdict, Verdict::Corrupt) {
+                (verdict, document["status"]) = (second_verdict, "damaged".into());
             }
-            result => Ok(result),
-        });
-        let (verdict, document, text) = match verified {
-            Err(reason) if args.json => {
-                writeln!(out, "{}", json!({ "status": "unopened", "error": reason }))?;
-                return Err(Failure::CannotOpen(reason));
-            }
-            Err(reason) => return Err(Failure::CannotOpen(reason)),
-            Ok(Ok((document, text))) => (Verdict::Intact, document, text),
-            Ok(Err(error)) => {
-                let document = json!({ "status": "damaged", "error": error.to_string(), "offset": offset(&error) });
-                let text = format_finding(&args.file, &error, is_other_format(&error));
-                (Verdict::Corrupt, document, text)
-            }
-        };
+            (document["eventual"], text) = (second_document, text + &second_text);
+        }
         match args.json {
             true => writeln!(out, "{document}")?,
             false => out.write_all(text.as_bytes())?,
         }
         Ok(verdict)
     })
+}
+
+/// Returns the backup of the eventual store that `conuresh backup` has written beside a file, if there is one.
+fn eventual_backup_beside(file: &Path) -> Option<PathBuf> {
+    Some(file.with_added_extension(EVENTUAL_EXTENSION)).filter(|it| file != STDIN && it.exists())
+}
+
+/// Returns the verdict on one file, with the report as JSON and as text.
+fn verify_file(
+    file: &Path,
+    keys: &Keyring,
+    is_json: bool,
+    out: &mut dyn io::Write,
+) -> Result<(Verdict, Value, String), Failure> {
+    let opened = open(file, keys).map_err(|error| read_error(file, error));
+    let verified = opened.and_then(|input| match verify_input(file, input, keys) {
+        Err(BackupError::Read { offset, source }) => {
+            Err(format!("{} at byte {offset}", read_error(file, source)))
+        }
+        result => Ok(result),
+    });
+    match verified {
+        Err(reason) if is_json => {
+            writeln!(out, "{}", json!({ "status": "unopened", "error": reason }))?;
+            Err(Failure::CannotOpen(reason))
+        }
+        Err(reason) => Err(Failure::CannotOpen(reason)),
+        Ok(Ok((document, text))) => Ok((Verdict::Intact, document, text)),
+        Ok(Err(error)) => {
+            let document = json!({ "status": "damaged", "error": error.to_string(), "offset": offset(&error) });
+            Ok((Verdict::Corrupt, document, format_finding(file, &error, is_other_format(&error))))
+        }
+    }
 }
 
 /// Verifies a backup as far as the keys allow, and returns the report as JSON and as text.
@@ -226,6 +252,10 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
             args.predecessors(),
         ) {
             Ok(outcome) => {
+                if let Some(second) = eventual_backup_beside(path).filter(|_| !outcome.is_eventual)
+                {
+                    restore_eventual_store(args, &second, &keys, out)?;
+                }
                 out.write_all(describe_restore(args, &node, &outcome, None).as_bytes())?;
                 Ok(Verdict::Intact)
             }
@@ -235,6 +265,33 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
             Err(error) => Err(Failure::cannot_open(error)),
         }
     })
+}
+
+/// Restores the eventual store into a directory that has the Raft store already.
+fn restore_eventual_store(
+    args: &RestoreArgs,
+    file: &Path,
+    keys: &Keyring,
+    out: &mut dyn io::Write,
+) -> Result<(), Failure> {
+    let directory = args.data_dir.join(EVENTUAL_DIR);
+    let failed = |error: &dyn std::fmt::Display| {
+        Failure::CannotOpen(format!(
+            "the Raft store was restored into {}, but the eventual store was not, from {}: {error}. Restore another backup of it into {}",
+            args.data_dir.display(),
+            file.display(),
+            directory.display()
+        ))
+    };
+    let input = open(file, keys).map_err(|error| failed(&error))?.into_plain();
+    let (disk, node) = (open_target(&directory, keys)?, new_node(&args.node_id)?);
+    restore(&disk, StoreOptions::default(), &node, input, NO_PREDECESSORS)
+        .map_err(|error| failed(&error))?;
+    Ok(writeln!(
+        out,
+        "restored  the eventual store from {}; the node needs --eventual to serve it",
+        file.display()
+    )?)
 }
 
 /// Formats the line that reports an unusable file: `REFUSED` if it is in another format, and `DAMAGED` if it is

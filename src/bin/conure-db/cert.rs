@@ -126,7 +126,7 @@ pub enum CertError {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let result = match &args.command {
+    let result = lock(&args.command).and_then(|_lock| match &args.command {
         CertCommand::Ca { target, add } => create_authority(target, *add),
         CertCommand::Node { name, hosts, shared: false, target } => {
             issue(target, name, Subject::Node, hosts)
@@ -136,7 +136,7 @@ pub fn run(args: &Args) -> ExitCode {
         }
         CertCommand::User { name, target } => issue(target, name, Subject::User, &[]),
         CertCommand::Revoke { name, dir } => revoke(dir, name),
-    };
+    });
     match result {
         Ok(message) => crate::offline::print_result(&message),
         Err(error) => {
@@ -144,6 +144,20 @@ pub fn run(args: &Args) -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+/// Waits until no other command changes the directory. Two at once could leave the key of one with the certificate of the other.
+fn lock(command: &CertCommand) -> Result<Option<fs::File>, CertError> {
+    let dir = match command {
+        CertCommand::Ca { target, .. } => {
+            fs::create_dir_all(&target.dir).map_err(io_error("create", &target.dir))?;
+            &target.dir
+        }
+        CertCommand::Node { target, .. } | CertCommand::User { target, .. } => &target.dir,
+        CertCommand::Revoke { dir, .. } => dir,
+    };
+    // The command itself explains a missing directory, and some network shares have no locks.
+    Ok(fs::File::open(dir).ok().filter(|directory| directory.lock().is_ok()))
 }
 
 /// Creates a CA in `dir`, and a subdirectory with a certificate for each of these local nodes.

@@ -38,6 +38,19 @@ pub fn check_not_other_kind(
     })
 }
 
+/// Refuses a directory that exists, or may exist, but cannot be listed. No other check could tell what it holds.
+pub fn check_readable(directory: &Path) -> io::Result<()> {
+    match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(io::Error::other(format!(
+                "cannot read the directory {}: {error}; give it to the user that runs this node, for example with `chown -R`",
+                directory.display()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Refuses to create a node in etcd's data directory. For a KVS node the configured directory is the parent of `directory`.
 pub fn check_not_etcd(
     directory: &Path,

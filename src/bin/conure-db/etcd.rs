@@ -36,7 +36,7 @@ mod stamp;
 mod tokens;
 mod topology;
 mod values;
-mod wal;
+pub mod wal;
 
 use std::ffi::OsString;
 use std::io;

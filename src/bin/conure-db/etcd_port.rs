@@ -100,5 +100,5 @@ async fn follow_membership(
 
 /// Returns whether the node takes no part in its cluster until an operator adds it again.
 fn is_excluded(identity: &Identity) -> bool {
-    matches!(identity.standing, Standing::Removed | Standing::LogRegressed)
+    matches!(identity.standing, Standing::Removed | Standing::LogRegressed | Standing::Diverged)
 }

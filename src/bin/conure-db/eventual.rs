@@ -9,7 +9,9 @@ use conure_base::config::kvs::KvsConfig;
 use conure_base::config::{Config, HttpAddr};
 use conure_base::protections::Protections;
 use conure_node::actors::messages::GetMembers;
-use conure_node::actors::messages::replica::{FollowCluster, GetReplicas, Leave, Replicas};
+use conure_node::actors::messages::replica::{
+    FollowCluster, GetReplicas, RemoveFormerMember, Replicas,
+};
 use conure_node::actors::messages::{Gateway, Members};
 use conure_node::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
 use conure_node::actors::peer::handshake::Secret;
@@ -212,7 +214,10 @@ async fn follow_membership(cluster: Gateway, replicas: Replicas, own_name: Strin
             let polls: &mut u32 = absent_polls.entry(replica.name.clone()).or_default();
             *polls += 1;
             if *polls >= MAX_ABSENT_POLLS {
-                let _ = replicas.leave.send(Leave { name: Some(replica.name.clone()) }).await;
+                let _ = replicas
+                    .remove_former_member
+                    .send(RemoveFormerMember(replica.name.clone()))
+                    .await;
             }
         }
         absent_polls.retain(|name, _| !is_member(name));

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use conure_base::config;
 use conure_storage::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd};
 use conure_storage::storage::backup::restore::{NewNode, RestoreError};
-use conure_storage::storage::bolt::read::BoltError;
+use conure_storage::storage::bolt::read::{BoltError, BoltFile};
 use conure_storage::storage::node_file::NodeFile;
 use conuredb::types::Access;
 
 use crate::backup::{
     RestoreArgs, format_finding, new_node, read_error, report_bad_input, shell_quote,
 };
+use crate::etcd::wal;
 use crate::foreign_files::holds_raft_files;
 use crate::offline::{Failure, Verdict, format_count, open_target};
 use crate::options::import_options;
@@ -27,6 +28,9 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
         config::compression(args.compression.as_deref()).map_err(Failure::CannotOpen)?;
     let path = find_database(source).map_err(Failure::CannotOpen)?;
     let file = open(&path).map_err(Failure::CannotOpen)?;
+    if source.is_dir() {
+        check_complete(&path, &file).map_err(Failure::CannotOpen)?;
+    }
     let disk = open_target(&args.data_dir, &args.keys.load()?)?;
     let node = new_node(&args.node_id)?;
     let mut options = import_options(compression);
@@ -50,6 +54,49 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
         }
         Err(error) => Err(Failure::cannot_open(error)),
     }
+}
+
+/// Refuses the database of a member whose write-ahead log has later requests, as after a crash. etcd may have acknowledged them.
+fn check_complete(path: &Path, file: &File) -> Result<(), String> {
+    // The import reports a file that is damaged.
+    let Ok(Some(applied)) = consistent_index(file) else { return Ok(()) };
+    let log = std::path::absolute(path)
+        .unwrap_or_default()
+        .ancestors()
+        .nth(2)
+        .unwrap_or(path)
+        .join("wal");
+    let problem = match wal::count_requests_after(&log, applied) {
+        Ok(Some(0)) => return Ok(()),
+        Ok(Some(count)) => {
+            format!("lacks {} that only its write-ahead log has", format_count(count, "request"))
+        }
+        Ok(None) => format!(
+            "may lack the last writes, and {} has no write-ahead log to tell",
+            log.display()
+        ),
+        Err(error) => format!(
+            "may lack the last writes, which only its write-ahead log shows; {}",
+            read_error(&log, error)
+        ),
+    };
+    Err(format!(
+        "{} {problem}. Start etcd on its directory again and use `etcdctl snapshot save`, or stop it with SIGTERM. To import \
+         the database without such writes, give that file instead of the directory",
+        path.display()
+    ))
+}
+
+/// Returns the index of the last entry that etcd has applied to its database.
+fn consistent_index(file: &File) -> Result<Option<u64>, BoltError> {
+    let mut file = BoltFile::open(file)?;
+    let Some(mut bucket) = file.bucket(b"meta")? else { return Ok(None) };
+    while let Some(entry) = bucket.next()? {
+        if entry.key == b"consistent_index" {
+            return Ok(bucket.file().read(entry.value)?.try_into().ok().map(u64::from_be_bytes));
+        }
+    }
+    Ok(Some(0))
 }
 
 /// Returns whether `directory` holds etcd's files.

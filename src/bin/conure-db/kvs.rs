@@ -107,8 +107,7 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
     config.open |= args.open;
     config.warnings.extend(warnings);
     file.seed_nodes = environment.seed_nodes.clone().unwrap_or(file.seed_nodes);
-    let is_named = environment.node_id.is_some() || parse("a")?.0.node_id == parse("b")?.0.node_id;
-    config.warnings.extend(existing_data::check(&file, Path::new(path), is_named)?);
+    existing_data::check(&file, Path::new(path))?;
     let users_path = environment.users_file.clone().or(parse(&hostname)?.1);
     let users =
         users_path.map(|path| UsersFile::load(Path::new(&path), config.has_tls())).transpose()?;

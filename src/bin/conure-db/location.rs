@@ -103,6 +103,18 @@ fn print(inventory: &Inventory, out: &mut dyn Write) -> std::io::Result<()> {
         )?;
         writeln!(out, "          timeline {}", range.timeline)?;
     }
+    for fork in &inventory.forks {
+        writeln!(
+            out,
+            "FORKED    the store went back to an older state before {}",
+            format_time(fork.found_at_ms)
+        )?;
+        writeln!(
+            out,
+            "          only timeline {} has the writes that it lost",
+            fork.abandoned_timeline
+        )?;
+    }
     if inventory.shared {
         writeln!(out, "SHARED    two clusters write here; a restore needs --timeline")?;
     }

@@ -22,7 +22,8 @@ use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::os::flags::with_two_dashes;
 use conuredb::os::process;
 
-use crate::serve;
+use crate::from_etcd::holds_node;
+use crate::{foreign_files, serve};
 
 /// The binary name that implies the subcommand.
 const NAME: &str = "metaStore";
@@ -72,7 +73,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    match settings(args) {
+    match settings(args).and_then(|cli| check_other_engine(args, &cli).map(|()| cli)) {
         Ok(cli) => serve::run(&cli, Default::default()),
         Err(reason) => {
             eprintln!("{NAME}: {reason}");
@@ -130,10 +131,8 @@ fn settings(args: &Args) -> Result<Cli, String> {
         // `--port` does not say that the node should do without TLS on it.
         ("plain_http", args.bare_http_addr.is_some().to_string()),
     ];
-    if args.in_rocksdb {
-        mode_defaults.push(("data_dir", format!("./data/{}", args.id)));
-    } else {
-        mode_defaults.push(("data_dir", format!("./{NAME}-{}-snap", args.id)));
+    mode_defaults.push(("data_dir", data_dir(args.id, args.in_rocksdb)));
+    if !args.in_rocksdb {
         mode_defaults.push(("storage.log_dir", format!("./{NAME}-{}", args.id)));
     }
     Ok(Cli {
@@ -149,6 +148,29 @@ fn settings(args: &Args) -> Result<Cli, String> {
         defaults: mode_defaults.into_iter().map(|(key, text)| (key.into(), text)).collect(),
         ..Cli::default()
     })
+}
+
+/// Returns the directory in which the metaStore project keeps the store of a node.
+fn data_dir(id: u64, in_rocksdb: bool) -> String {
+    if in_rocksdb { format!("./data/{id}") } else { format!("./{NAME}-{id}-snap") }
+}
+
+/// Refuses to create a node beside the data that it has with the other setting of `--rocksdb`.
+fn check_other_engine(args: &Args, cli: &Cli) -> Result<(), String> {
+    let (own, other) = (data_dir(args.id, args.in_rocksdb), data_dir(args.id, !args.in_rocksdb));
+    // The start reports invalid settings.
+    let has_default_dir = || Config::load(cli).is_ok_and(|it| it.data_dir == Path::new(&own));
+    if holds_node(Path::new(&own)) || !Path::new(&other).exists() || !has_default_dir() {
+        return Ok(());
+    }
+    foreign_files::reject(Path::new(&other)).map_err(|error| error.to_string())?;
+    if holds_node(Path::new(&other)) {
+        let flag = if args.in_rocksdb { "without" } else { "with" };
+        return Err(format!(
+            "refusing to start empty: {other} holds the data of this node; start it {flag} --rocksdb, or move that directory away"
+        ));
+    }
+    Ok(())
 }
 
 const MEMORY_VARIABLE: &str = "CONURE_MEMORY_BYTES";

@@ -141,6 +141,7 @@ pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
         has_fixed_history_bytes: config.origins.contains_key("storage.history_max_bytes"),
         scrub_bytes_per_second: config.storage.scrub_bytes_per_second,
         checks_health: true,
+        listen_time: config.membership.listen_time,
         drain_timeout: config.timeouts.drain,
         admits_nodes_without_secret: config.admin_token.is_none() && !config.client_cert_auth,
         ..StartOptions::new(memory_plan(config))

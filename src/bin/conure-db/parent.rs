@@ -8,11 +8,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-const TEMPORARY_DEFAULTS: [(&str, &str); 7] = [
+const TEMPORARY_DEFAULTS: [(&str, &str); 8] = [
     ("raft_addr", "127.0.0.1:0"),
     ("http_addr", "127.0.0.1:0"),
     ("etcd_addr", "127.0.0.1:0"),
     ("log_level", "warn"),
+    // No store can know these ports.
+    ("membership.listen_time", "0s"),
     ("audit", "none"),
     // A test may have left a request open.
     ("timeouts.shutdown", "0s"),

@@ -20,7 +20,7 @@ use conuredb::os::{files, heap, log_output};
 use tokio::signal::unix::{Signal, SignalKind};
 
 use crate::bound_network::BoundNetwork;
-use crate::directory_checks::{check_not_etcd, check_not_other_kind};
+use crate::directory_checks::{check_not_etcd, check_not_other_kind, check_readable};
 use crate::eventual::EventualSettings;
 use crate::exposure::{self, Mode};
 use crate::from_etcd::{holds_node, is_etcd_directory};
@@ -174,6 +174,11 @@ impl Directories {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or(path.to_owned());
         let (data, log) =
             (absolute(&config.data_dir), config.storage.log_dir.as_deref().map(absolute));
+        [&data]
+            .into_iter()
+            .chain(&log)
+            .try_for_each(|it| check_readable(it))
+            .map_err(|error| error.to_string())?;
         check_not_etcd(&data, log.as_deref(), is_eventual).map_err(|error| error.to_string())?;
         foreign_files::reject(&data).map_err(|error| error.to_string())?;
         check_not_other_kind(&data, is_eventual).map_err(|error| error.to_string())?;

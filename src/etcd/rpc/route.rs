@@ -332,7 +332,7 @@ async fn admit(
         return Ok(());
     }
     if endpoint.needs_current_state()
-        && call.frontend().gateway.diagnostics.backlog() != Backlog::Nothing
+        && access_control::startup::backlog(call.frontend()) != Backlog::Nothing
     {
         let timeout = call.frontend().options.barrier_timeout.min(call.time_left() * 9 / 10);
         let caught_up =

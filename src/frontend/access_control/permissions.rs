@@ -170,6 +170,7 @@ impl Permissions {
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
+            | Operation::RecordFork { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

@@ -16,13 +16,24 @@ use super::super::refusal::Refusal;
 use super::super::{Frontend, node};
 use super::RequiredPermission;
 use conure_node::actors::messages::diagnostics::Backlog;
+use conure_node::actors::messages::replica::NodeState;
 use conure_node::actors::messages::{Gateway, GetStatus, RequestError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Returns what the node may lack. An empty node of an eventually consistent store listens for its store first.
+pub(crate) fn backlog(state: &Frontend) -> Backlog {
+    let is_founding =
+        state.gateway.replica.as_ref().is_some_and(|it| it.local.state() == NodeState::Founding);
+    match source_of_rules(state).diagnostics.backlog() {
+        Backlog::Nothing | Backlog::Entries if is_founding => Backlog::Everything,
+        backlog => backlog,
+    }
+}
+
 /// Returns whether the node's access rules may be too old for a request that needs `required`.
 pub(crate) fn lacks_rules(required: RequiredPermission, state: &Frontend) -> bool {
-    match source_of_rules(state).diagnostics.backlog() {
+    match backlog(state) {
         Backlog::Nothing | Backlog::Entries => false,
         Backlog::AccessChange => required != RequiredPermission::Nothing,
         // Operators must be able to follow a join or a repair, as on a node that has no cluster yet.
@@ -43,7 +54,7 @@ pub(crate) async fn wait_for_backlog(
 ) -> Result<(), RequestError> {
     let (gateway, deadline) = (source_of_rules(state), Instant::now() + timeout);
     let lacking = loop {
-        match gateway.diagnostics.backlog() {
+        match backlog(state) {
             Backlog::Nothing => return Ok(()),
             Backlog::Endless => return Err(cut_off_error()),
             _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::frontend::Frontend;
-use crate::frontend::access_control::{RequiredPermission, startup};
+use crate::frontend::access_control::startup;
 use crate::http::admin::cluster::{parse_address, parse_json, read_body, read_json};
 use crate::http::admin::relay;
 use crate::http::contract::parameters::{KVS_LEAVE, NODE};
@@ -22,7 +22,6 @@ use crate::http::protocol::target::Params;
 use crate::http::route::method_not_allowed;
 use crate::http::{State, access_control, client_certificate};
 use crate::{protections, text};
-use conure_node::actors::messages::diagnostics::Depth;
 use conure_node::actors::messages::relay::NodeRequest;
 use conure_node::actors::messages::replica::service::Restriction;
 use conure_node::actors::messages::replica::{
@@ -216,12 +215,6 @@ async fn leave(
     };
     check_not_in_cluster(name.as_ref().unwrap_or(&state.options.node_name), state).await?;
     let is_forced = params.flag("force")?;
-    if params.flag("handover")?
-        && !is_forced
-        && let Some(name) = &name
-    {
-        check_reachable(name, state).await?;
-    }
     // The request to another member alone may take as long as a join.
     let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
     let leave = Leave { name };
@@ -257,18 +250,6 @@ async fn declare_standalone(
     result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
 }
 
-async fn check_reachable(name: &str, state: &State) -> Result<(), Problem> {
-    let health = node::cluster_health_at(state, Depth::Current).await;
-    if health.members.iter().any(|member| member.id == name && !member.reachable) {
-        let detail = format!(
-            "{name} is unreachable, so it cannot hand over its writes; make it reachable, or give up the writes that only \
-             {name} has with --force, or `?force=true` in the API"
-        );
-        return Err(Problem::new(Code::Refused, detail));
-    }
-    Ok(())
-}
-
 /// Refuses the leave of a member of the Raft cluster, which would be added again at once.
 async fn check_not_in_cluster(name: &str, state: &State) -> Result<(), Problem> {
     let Some(cluster) = state.cluster() else { return Ok(()) };
@@ -296,7 +277,9 @@ async fn handle_sync(
     body: &mut RequestBody,
     state: &State,
 ) -> HandlerResult {
-    if !state.options.requires_secret() && startup::lacks_rules(RequiredPermission::Join, state) {
+    // Only the users of a Raft cluster can be missing. An empty node must hear the call of its store at once.
+    if !state.options.requires_secret() && state.cluster().is_some_and(|it| !it.has_access_rules())
+    {
         let caught_up = startup::wait_for_backlog(state.options.barrier_timeout, state).await;
         caught_up.map_err(Problem::without_request)?;
     }

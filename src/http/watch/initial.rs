@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix_web::HttpRequest;
 
-use super::position::Position;
+use super::position::{Position, Positions};
 use super::stream::EventStream;
 use super::{cluster_id, ended_stream, is_in_local_history, parse_range, stream_reply};
 use crate::frontend::eventual::{self, Claim};
@@ -70,7 +70,7 @@ async fn open(
         Some(last)
             if is_same_cluster
                 && (1..=revision).contains(&last.revision)
-                && is_in_local_history(last, origins.as_ref()) =>
+                && is_in_local_history(last, origins.as_ref(), state)? =>
         {
             resume(&watch, last.revision, state).await?
         }
@@ -78,7 +78,14 @@ async fn open(
     };
     let origin = origins.map(|origins| origins.present);
     let stream = |watching| {
-        EventStream::new(watching, origin, watch.range.clone(), permit, state).synced_at(revision)
+        EventStream::new(
+            watching,
+            Positions::new(origin, state),
+            watch.range.clone(),
+            permit,
+            state,
+        )
+        .synced_at(revision)
     };
     let events = match resumed {
         Some(watching) => stream(watching),

@@ -1,19 +1,59 @@
 //! The resume position of a watch, sent as the `id` of an event.
 //!
-//! A position is a revision. Each node of an eventually consistent store counts its own revisions, so on such a node
-//! the ID also includes the node's origin in hexadecimal: `1a2b3c.41`. No other node accepts such a position.
+//! A revision alone does not say to which history it belongs, so the ID begins with a hexadecimal number that does: `1a2b3c.41`.
+//! On a node of an eventually consistent store, which counts its own revisions, that is the node's origin. In a Raft cluster it
+//! is the leadership under which the revision was reached, so that a store which was recreated or has gone back refuses it.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
+use crate::frontend::trace;
+use crate::http::State;
 use crate::types::Revision;
+use conure_node::actors::messages::diagnostics::Diagnostics;
 use conure_node::actors::messages::replica::Origin;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    pub origin: Option<Origin>,
+    /// The number of the origin or of the leadership.
+    pub origin: Option<u64>,
     /// The revision up to which all events have been delivered.
     pub revision: Revision,
+}
+
+/// The form of the positions of one stream.
+pub(crate) enum Positions {
+    /// Revisions alone, for a client that has several servers. It stays with one whose positions have a prefix, and sends
+    /// `X-Conure-Cluster-Id` instead.
+    Plain,
+    OfNode(Origin),
+    OfCluster(Arc<dyn Diagnostics>),
+}
+
+impl Positions {
+    /// `origin` is that of an eventually consistent node.
+    pub(crate) fn new(origin: Option<Origin>, state: &State) -> Positions {
+        match origin {
+            Some(origin) => Positions::OfNode(origin),
+            None if trace::requires_member() => Positions::Plain,
+            None => Positions::OfCluster(state.gateway.diagnostics.clone()),
+        }
+    }
+
+    /// Returns a function from a revision to its position. A revision that this node has not reached yet has no leadership.
+    pub(crate) fn current(&self) -> impl Fn(Revision) -> Position {
+        let (origin, terms) = match self {
+            Positions::Plain => (None, None),
+            Positions::OfNode(origin) => (Some(origin.number()), None),
+            Positions::OfCluster(node) => (None, node.terms().ok()),
+        };
+        move |revision| {
+            let terms = terms.as_ref().filter(|(_, reached)| revision <= *reached);
+            let leadership = terms.and_then(|(terms, _)| terms.leadership_at(revision));
+            Position { origin: origin.or(leadership.map(|id| id.0)), revision }
+        }
+    }
 }
 
 impl Position {
@@ -24,7 +64,7 @@ impl Position {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(origin) = self.origin {
-            write!(f, "{:x}.", origin.number())?;
+            write!(f, "{origin:x}.")?;
         }
         write!(f, "{}", self.revision)
     }
@@ -48,7 +88,7 @@ impl FromStr for Position {
             return Err(InvalidPosition);
         }
         let origin = origin.map(|origin| u64::from_str_radix(origin, 16)).transpose();
-        let origin = origin.map_err(|_| InvalidPosition)?.map(Origin::from_number);
+        let origin = origin.map_err(|_| InvalidPosition)?;
         Ok(Position { origin, revision: revision.parse().map_err(|_| InvalidPosition)? })
     }
 }
@@ -59,7 +99,7 @@ mod tests {
 
     #[test]
     fn position_round_trips_through_text() {
-        let origin = Some(Origin::new(1_798_044_532_651, 77));
+        let origin = Some(Origin::new(1_798_044_532_651, 77).number());
         for position in [Position { origin: None, revision: 41 }, Position { origin, revision: 7 }]
         {
             assert_eq!(position.to_string().parse(), Ok(position));

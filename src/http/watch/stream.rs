@@ -14,14 +14,13 @@ use futures_util::future::LocalBoxFuture;
 use super::super::admission::{MemoryHold, WatchPermit};
 use super::super::error::Problem;
 use super::super::protocol::reply::SLICE_BYTES;
-use super::position::Position;
+use super::position::{Position, Positions};
 use super::wire;
 use crate::frontend::access_control::{self, StreamAuth};
 use crate::frontend::trace;
 use crate::http::State;
 use crate::http::scan::ndjson::NdjsonStream;
 use crate::types::{KeyRange, Revision};
-use conure_node::actors::messages::replica::Origin;
 use conure_node::actors::messages::{Batch, Feed, RequestError, Watching};
 
 /// The server-sent event stream of one watch.
@@ -31,8 +30,9 @@ pub(crate) struct EventStream {
     /// kept in `batch`, so that it still counts against the memory limits.
     parts: VecDeque<Bytes>,
     batch: Option<Arc<Batch>>,
-    /// The position up to which all events have been delivered.
-    position: Position,
+    /// The revision up to which all events have been delivered.
+    delivered: Revision,
+    positions: Positions,
     is_finished: bool,
     /// The initial keys that have not been sent yet, and their revision or 0.
     keys: Option<NdjsonStream>,
@@ -52,20 +52,20 @@ pub(crate) struct EventStream {
 }
 
 impl EventStream {
-    /// Creates the stream. `origin` is the node's origin, if positions include one.
     pub(crate) fn new(
         watching: Watching,
-        origin: Option<Origin>,
+        positions: Positions,
         range: KeyRange,
         permit: WatchPermit,
         state: &State,
     ) -> EventStream {
-        let position = Position { origin, revision: watching.next - 1 };
+        let position = positions.current()(watching.next - 1);
         EventStream {
             feed: watching.feed,
             parts: [wire::preamble(position)].into(),
             batch: None,
-            position,
+            delivered: position.revision,
+            positions,
             is_finished: false,
             keys: None,
             keys_revision: 0,
@@ -96,17 +96,21 @@ impl EventStream {
     ) -> EventStream {
         self.parts = [wire::preamble(Position::LOADING)].into();
         self.parts.extend(is_reload.then(|| wire::marker("reset", revision, Position::LOADING)));
-        (self.keys, self.keys_revision, self.position.revision) = (Some(keys), revision, revision);
+        (self.keys, self.keys_revision, self.delivered) = (Some(keys), revision, revision);
         self
+    }
+
+    fn position(&self) -> Position {
+        self.positions.current()(self.delivered)
     }
 
     /// Queues the `synced` event if it is due, and returns whether it was.
     fn report_sync(&mut self) -> bool {
         let Some(due) = self.sync_revision.filter(|_| !self.is_mid_revision) else { return false };
-        let revision = self.position.revision.max(self.feed.position());
+        let revision = self.delivered.max(self.feed.position());
         if revision >= due {
-            (self.sync_revision, self.position.revision) = (None, revision);
-            self.parts.push_back(wire::marker("synced", revision, self.position));
+            (self.sync_revision, self.delivered) = (None, revision);
+            self.parts.push_back(wire::marker("synced", revision, self.position()));
         }
         revision >= due
     }
@@ -131,15 +135,15 @@ impl EventStream {
         if !batch.is_counted() && !self.hold.try_grow(batch.len_bytes()) {
             return self.fail(self.hold.refusal().into());
         }
-        self.position.revision = batch.through;
+        self.delivered = batch.through;
         self.is_mid_revision =
             batch.events.last().is_some_and(|last| last.revision > batch.through);
         if batch.events.is_empty() {
-            self.parts.push_back(wire::heartbeat(self.position));
+            self.parts.push_back(wire::heartbeat(self.position()));
         } else {
-            let origin = self.position.origin;
-            self.parts
-                .extend(batch.wire(|batch| wire::encode_batch(batch, origin)).iter().cloned());
+            let is_plain = matches!(self.positions, Positions::Plain);
+            let encode = |batch: &Batch| wire::encode_batch(batch, self.positions.current());
+            self.parts.extend(batch.wire(is_plain, encode).iter().cloned());
         }
         self.batch = Some(batch);
     }
@@ -148,9 +152,9 @@ impl EventStream {
     /// a revision that may have been trimmed.
     fn report_progress(&mut self) {
         let revision = self.feed.position();
-        if revision > self.position.revision {
-            self.position.revision = revision;
-            self.parts.push_back(wire::heartbeat(self.position));
+        if revision > self.delivered {
+            self.delivered = revision;
+            self.parts.push_back(wire::heartbeat(self.position()));
         }
     }
 
@@ -158,7 +162,7 @@ impl EventStream {
         self.is_finished = true;
         self.parts.push_back(wire::error(
             problem,
-            if self.keys.is_some() { Position::LOADING } else { self.position },
+            if self.keys.is_some() { Position::LOADING } else { self.position() },
         ));
     }
 }

@@ -7,7 +7,6 @@ use super::super::error::Problem;
 use super::position::Position;
 use crate::api::item::Entry;
 use crate::types::Revision;
-use conure_node::actors::messages::replica::Origin;
 use conure_node::actors::messages::{Batch, Event};
 
 /// The delay before a browser reconnects, in milliseconds.
@@ -46,9 +45,11 @@ pub(crate) fn error(problem: Problem, position: Position) -> Bytes {
     format!("event: error\ndata: {document}\n\n").into()
 }
 
-/// Encodes the events of a batch as parts. An `id` follows the last event of each complete revision. `origin` is the
-/// node's origin, if IDs include one.
-pub(crate) fn encode_batch(batch: &Batch, origin: Option<Origin>) -> Vec<Bytes> {
+/// Encodes the events of a batch as parts. An `id` follows the last event of each complete revision.
+pub(crate) fn encode_batch(
+    batch: &Batch,
+    position_of: impl Fn(Revision) -> Position,
+) -> Vec<Bytes> {
     let (mut parts, mut part) = (Vec::new(), Vec::new());
     let following = batch.events.iter().skip(1).map(|event| event.revision);
     let following = following.map(Some).chain([None]);
@@ -62,7 +63,7 @@ pub(crate) fn encode_batch(batch: &Batch, origin: Option<Origin>) -> Vec<Bytes> 
         }
         let is_last = next != Some(event.revision) && event.revision <= batch.through;
         if is_last {
-            let position = Position { origin, revision: event.revision };
+            let position = position_of(event.revision);
             part.extend_from_slice(format!("id: {position}\n").as_bytes());
         }
         part.push(b'\n');
@@ -98,6 +99,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::http::watch::position::Positions;
     use crate::types::{Expiry, Key, Record, Revision};
     use conure_node::actors::messages::ChangeKind;
 
@@ -115,7 +117,7 @@ mod tests {
 
     fn text(events: Vec<Arc<Event>>, through: Revision) -> String {
         let batch = Batch::new(events, through, false, false);
-        String::from_utf8(encode_batch(&batch, None).concat()).unwrap()
+        String::from_utf8(encode_batch(&batch, Positions::Plain.current()).concat()).unwrap()
     }
 
     fn ids(text: &str) -> Vec<&str> {
@@ -141,7 +143,7 @@ mod tests {
         let deleted = Event::new(8, ChangeKind::Delete, key, None, None);
         let batch = Batch::new(vec![Arc::new(deleted)], 8, true, false);
         assert_eq!(
-            encode_batch(&batch, None).concat(),
+            encode_batch(&batch, Positions::Plain.current()).concat(),
             b"event: delete\ndata: {\"key_base64\":\"/w==\",\"mod_revision\":8,\"previous\":null}\nid: 8\n\n"
         );
     }
@@ -151,7 +153,7 @@ mod tests {
         let events = vec![put(1, b"a", vec![]), put(2, b"b", vec![b'x'; 3 * PART_BYTES])];
         let large = events[1].wire(false, |event| encode_event(event, false));
         let batch = Batch::new(events, 2, false, false);
-        let parts = encode_batch(&batch, None);
+        let parts = encode_batch(&batch, Positions::Plain.current());
         assert!(
             parts.iter().any(|part| part.as_ptr() == large.as_ptr()),
             "the event must not be copied"

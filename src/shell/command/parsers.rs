@@ -9,6 +9,7 @@ use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
 use crate::api::top::{Grouping, Measure, Top};
 use crate::client::{CopyOptions, Join, Keys, Moment, Scan, Watch};
+use crate::shell::backup::BackupOptions;
 use crate::shell::formats::Format;
 use crate::shell::formats::table::Layout;
 use crate::shell::formats::writer::Writer;
@@ -259,11 +260,12 @@ pub(crate) fn transfer(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub(crate) fn backup(args: &mut CommandArgs) -> ParseResult {
-    Ok(Command::Backup {
+    Ok(Command::Backup(BackupOptions {
         is_plain: args.flag("--plain"),
+        is_raft_only: args.flag("--raft-only"),
         read: args.read_options()?,
         file: args.pop_file_arg(),
-    })
+    }))
 }
 
 pub(crate) fn undo(args: &mut CommandArgs) -> ParseResult {

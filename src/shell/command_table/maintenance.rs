@@ -9,7 +9,11 @@ pub(crate) const BACKUP: Spec = Spec {
     usage: "backup FILE",
     about: "save a backup of the whole store to a file; writes continue meanwhile. `-` is standard \
         output. Restore it with `conure-db restore`",
-    options: &[STALE, flag("--plain", "do not encrypt the backup, even if the node has a key")],
+    options: &[
+        STALE,
+        flag("--plain", "do not encrypt the backup, even if the node has a key"),
+        flag("--raft-only", "leave out the eventual store, which otherwise goes to FILE.eventual"),
+    ],
     arguments: 1..=1,
     examples: &["backup conuredb.backup", "backup - --stale"],
 };

@@ -12,7 +12,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::{BUFFER_BYTES, FileArg};
@@ -22,12 +22,16 @@ use crate::shell::exit::Failure;
 /// Maximum length of a chain of symbolic links, the same as on Linux.
 const MAX_SYMLINKS: usize = 40;
 
+/// A temporary file is named `FILE.conuresh-RANDOM.part`.
+const TEMP_INFIX: &str = ".conuresh-";
+const TEMP_SUFFIX: &str = ".part";
+
 /// Writeback is started each time this many bytes have been written. Otherwise the whole file would stay in the page
 /// cache as dirty pages until the final sync, using memory that a node on this machine may need.
 const WRITE_BEHIND_BYTES: usize = 16 << 20;
 
 /// A writer of bulk output. A regular file is written under a temporary name and renamed once it is complete, so an
-/// interrupted write leaves the previous file intact.
+/// interrupted write leaves the previous file intact. Of two overlapping writes, the one that ends last wins.
 pub(crate) struct OutFile {
     writer: Box<dyn Write + Send>,
     /// `None` for standard output.
@@ -125,14 +129,8 @@ impl OpenFile {
             return Ok(OpenFile { file, path: path.to_owned(), final_path: None });
         }
         let final_path = resolve_symlinks(path).map_err(|why| to_failure(path, why))?;
-        let mut temp_path = final_path.clone().into_os_string();
-        temp_path.push(".part");
-        let temp_path = PathBuf::from(temp_path);
-        // A temporary file left by a killed process may have another owner or mode.
-        let _ = fs::remove_file(&temp_path);
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(0o600);
-        let file = options.open(&temp_path).map_err(|why| to_failure(&temp_path, why))?;
+        let (file, temp_path) =
+            create_temporary(&final_path).map_err(|why| to_failure(path, why))?;
         let open_file = OpenFile { file, path: temp_path, final_path: Some(final_path) };
         if let Some(existing) = existing {
             // Best effort: only root may change the owner.
@@ -176,6 +174,31 @@ impl Drop for OpenFile {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+/// Creates a file of this process beside `path`, and removes those that killed processes have left. The lock tells the two apart.
+fn create_temporary(path: &Path) -> io::Result<(File, PathBuf)> {
+    let path = std::path::absolute(path)?;
+    let (directory, mut prefix) =
+        (path.with_file_name(""), path.file_name().unwrap_or_default().to_owned());
+    prefix.push(TEMP_INFIX);
+    let is_temporary = |name: &[u8]| {
+        name.starts_with(prefix.as_encoded_bytes()) && name.ends_with(TEMP_SUFFIX.as_bytes())
+    };
+    for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
+        // An empty file may have been created a moment ago, and not be locked yet.
+        if is_temporary(entry.file_name().as_encoded_bytes())
+            && entry.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
+            && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+    let created =
+        tempfile::Builder::new().prefix(&prefix).suffix(TEMP_SUFFIX).tempfile_in(directory)?;
+    // Where the file system has no locks, nothing is removed either.
+    let _ = created.as_file().lock();
+    Ok(created.keep()?)
 }
 
 fn cannot_write(path: &Path, source: io::Error) -> Failure {
@@ -224,6 +247,24 @@ mod tests {
         drop(abandoned);
         assert_eq!(fs::read_to_string(&path).unwrap(), "two");
         assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "no temporary file may remain");
+    }
+
+    #[test]
+    fn overlapping_writes_leave_a_whole_file_and_leftovers_are_removed() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("out");
+        fs::write(home.path().join("out.conuresh-killed.part"), "half").unwrap();
+        let [mut first, mut second] =
+            [(); 2].map(|()| OutFile::create(&FileArg::File(path.clone())).unwrap());
+        first.write_all(b"first").unwrap();
+        second.write_all(b"sec").and_then(|()| second.flush()).unwrap();
+        first.finish().unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "first");
+        write(&path, "third").unwrap();
+        second.write_all(b"ond").unwrap();
+        second.finish().unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "second");
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
     }
 
     #[test]

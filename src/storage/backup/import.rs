@@ -135,6 +135,8 @@ impl Import {
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
         txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;
+        txn.delete(kv::SYSTEM, kv::terms::TERMS)?;
+        txn.delete(kv::SYSTEM, kv::FORKED_AT)?;
         txn.delete(kv::SYSTEM, kv::PREDECESSORS)?;
         txn.delete(kv::SYSTEM, kv::RECOVERY_DECISION)?;
         kv::add_ancestor(&mut txn, origin)?;

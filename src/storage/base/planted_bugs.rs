@@ -167,6 +167,14 @@ pub enum PlantedBug {
     ClosedTakenForRejected,
     /// A resumed snapshot skips the rest of a tree, and counts only the records that it has sent.
     ResumedAtWrongKey,
+    /// A follower takes entries of equal term and index for the same entries, whichever leadership has written them.
+    LeadershipIdIgnored,
+    /// An empty node bootstraps a cluster although a member of another has called it.
+    FounderIgnoresCaller,
+    /// A node that is first in its own list bootstraps, although another is first in its own too.
+    FoundersNotCompared,
+    /// A full resync copies a write that is older than the purged tombstones, and so may bring back a deleted key.
+    OutdatedWriteCopied,
 }
 
 impl PlantedBug {
@@ -183,6 +191,7 @@ impl PlantedBug {
                 | PlantedBug::StoreIdIgnored
                 | PlantedBug::FetchingNodeDeniesKeys
                 | PlantedBug::LeftNodeKeepsClients
+                | PlantedBug::OutdatedWriteCopied
         )
     }
 

@@ -14,6 +14,7 @@ use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
 use super::replica::Replica;
 use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
+use super::terms::TermStart;
 use super::values::{SavedBytes, ValueEncoder};
 use super::{Entry, KV, KvReader, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
 use crate::eventual::Stamp;
@@ -89,7 +90,10 @@ impl<'a> Batch<'a> {
         plan: Option<&Plan<'_>>,
     ) -> Result<Outcome, StorageError> {
         let (command, authorization) = match &entry.payload {
-            Payload::Blank => return self.stop_lease_clock().map(|()| Outcome::None),
+            Payload::Blank => return self.begin_term(TermStart { id: entry.id, leadership: None }),
+            Payload::Opening(id) => {
+                return self.begin_term(TermStart { id: entry.id, leadership: Some(*id) });
+            }
             Payload::Membership { entry: membership, members } => {
                 let value = [&layout::encode_log_id(entry.id)[..], membership].concat();
                 self.txn.put(SYSTEM, MEMBERSHIP, &value)?;
@@ -201,6 +205,7 @@ impl<'a> Batch<'a> {
             Operation::LeaseRevoke { id } => self.revoke_lease(*id),
             Operation::Raise { level } => Ok(self.raise_level(*level)),
             Operation::DecideRecovery { is_successor } => self.decide_recovery(*is_successor),
+            Operation::RecordFork { unix_ms } => self.record_fork(*unix_ms),
             Operation::ClockBound { ahead_ms } => self.set_clock_bound(*ahead_ms),
             Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. } => {
                 self.set_clock_offset(*ms)

@@ -23,6 +23,7 @@
 //!   bit 5 the stamp is that of a reissued version · bit 6 the value is a zstd frame · bit 7 wide
 //! tree 1, system: "membership" → term u64 · index u64 · the membership entry, opaque
 //!   "incarnations" → current and former members, see `incarnations` ·
+//!   "terms" → the first entry of each recent term, see `terms` ·
 //!   "retention" → history limits · "mark/" revision u64 big-endian → time, see `retention` ·
 //!   "compression/"… → dictionaries and savings of this node, see `values`
 //! tree 2, sessions: client name → session

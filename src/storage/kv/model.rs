@@ -107,7 +107,7 @@ impl Model {
             self.revision_before_entry = self.revision();
         }
         let (command, caller, is_authorized) = match &entry.payload {
-            Payload::Blank => return self.stop_lease_clock(),
+            Payload::Blank | Payload::Opening(_) => return self.stop_lease_clock(),
             Payload::Membership { .. } => return Outcome::None,
             Payload::Command(command) => {
                 (command, None, self.access.is_open() || !command.operation.is_client_operation())
@@ -216,6 +216,7 @@ impl Model {
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
+            | Operation::RecordFork { .. }
             | Operation::ClockStep { .. }
             | Operation::EtcdUrl { .. }
             | Operation::RetireName { .. }

@@ -88,7 +88,7 @@ impl Batch<'_> {
 pub(super) fn plans_of(entries: &[Entry]) -> Vec<Option<Plan<'_>>> {
     let plans = entries.iter().map(|entry| match &entry.payload {
         Payload::Command(command) | Payload::Judged { command, .. } => command.operation.plan(),
-        Payload::Blank | Payload::Membership { .. } => None,
+        Payload::Blank | Payload::Opening(_) | Payload::Membership { .. } => None,
     });
     plans.collect()
 }

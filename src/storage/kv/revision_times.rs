@@ -3,18 +3,34 @@
 //! Changes carry no timestamp, but the time marks of the retention bound them. The answer is exact if no key of interest
 //! changed within those bounds.
 
+use super::batch::Batch;
 use super::clock_steps::{ClockStep, Reading, readings};
 use super::view::KvSnapshot;
-use super::{ChangeStep, HistoryError};
+use super::{ChangeStep, HistoryError, SYSTEM};
 use crate::storage::error::StorageError;
-use crate::types::{KeyRange, Revision};
+use crate::types::{KeyRange, Outcome, Revision};
 
 /// Limits the search for changes. A step reads one change, or skips a batch of them.
 const MAX_SEARCH_STEPS: usize = 256;
 /// A bound on the drift of the log clock: half a second for each full restart, of which there may be one every 5 s.
 const MS_PER_DRIFT_MS: u64 = 10;
 
+/// The key of [`KvSnapshot::forked_at_ms`] in the system tree. The value is little-endian.
+pub(in crate::storage) const FORKED_AT: &[u8] = b"forked-at";
+
+impl Batch<'_> {
+    pub(super) fn record_fork(&mut self, unix_ms: u64) -> Result<Outcome, StorageError> {
+        self.txn.put(SYSTEM, FORKED_AT, &unix_ms.to_le_bytes()).map(|_| Outcome::None)
+    }
+}
+
 impl KvSnapshot {
+    /// Returns the wall-clock time at which the store was last found to have gone back to an older state.
+    pub fn forked_at_ms(&self) -> Result<Option<u64>, StorageError> {
+        let stored = self.snapshot.get(SYSTEM, FORKED_AT)?;
+        Ok(stored.and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))))
+    }
+
     /// Returns the first and the last revision at which `range` may be as it was at `unix_ms`. The first is `None` if
     /// it may precede the history.
     pub fn revisions_at(
@@ -22,6 +38,10 @@ impl KvSnapshot {
         unix_ms: u64,
         range: &KeyRange,
     ) -> Result<(Option<Revision>, Revision), StorageError> {
+        // Before a fork, clients may have seen states that only the backup has.
+        if self.forked_at_ms()?.is_some_and(|forked_at_ms| unix_ms < forked_at_ms) {
+            return Ok((None, self.revision()));
+        }
         let (steps, mut first, mut last) = (self.clock_steps()?, Revision::MAX, 0);
         for reading in readings(&steps, unix_ms) {
             let (low, high) = self.revisions_of(reading, &steps)?;

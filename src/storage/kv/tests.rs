@@ -19,6 +19,7 @@ mod overdue;
 mod recent;
 mod replica;
 mod retention;
+mod terms;
 mod totals;
 #[cfg(not(feature = "rocksdb"))]
 mod warm_up;

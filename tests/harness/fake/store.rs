@@ -82,6 +82,7 @@ impl Store {
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
+            | Operation::RecordFork { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

@@ -7,8 +7,9 @@ use conure_node::actors::messages::diagnostics::{Backlog, Depth, Diagnostics, St
 use conure_node::actors::messages::relay::{Relay, RelayError, RelayRequest};
 use conure_node::actors::messages::replica::{LocalReplica, ReplicaReport, Replicas};
 use conure_node::actors::messages::{RequestError, Service};
+use conure_storage::storage::kv::terms::Terms;
 use conuredb::api::health::ClusterHealth;
-use conuredb::types::{MemberAttributes, NodeId};
+use conuredb::types::{MemberAttributes, NodeId, Revision};
 use futures_util::future::BoxFuture;
 
 pub struct NoDiagnostics;
@@ -20,6 +21,10 @@ impl Diagnostics for NoDiagnostics {
 
     fn storage(&self) -> StorageState {
         StorageState::default()
+    }
+
+    fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError> {
+        Ok(Default::default())
     }
 
     fn set_changed_files(&self, _: &[&'static str]) {}

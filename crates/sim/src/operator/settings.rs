@@ -43,6 +43,8 @@ pub struct Settings {
     pub disk_bytes: Option<u64>,
     /// Whether the operator adds it as a non-voter. Other nodes join by themselves.
     pub is_learner: bool,
+    /// Whether it has `--bootstrap` instead of seeds.
+    pub bootstraps: bool,
     /// Whether one of the above differs from the other members by mistake.
     pub is_odd: bool,
 }
@@ -125,7 +127,13 @@ impl Operator {
         let mut options = options(name, &[]);
         if self.is_in_initial_cluster(name) {
             options.cluster = self.initial_cluster.borrow().clone();
-        } else {
+            // The previous release founds a cluster on each node that is first in its own list.
+            if self.features.has(Feature::ReorderedLists)
+                && !self.features.has(Feature::MixedLevels)
+            {
+                options.cluster.sort_by_key(|address| *address != raft_addr(name));
+            }
+        } else if !settings.bootstraps {
             let others =
                 self.names().into_iter().filter(|other| other != name && !settings.is_learner);
             options.seeds =

@@ -13,7 +13,7 @@ use conure_storage::storage::kv::replica::Replica;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{LONG_EVICTION_TIMEOUT, PORT, join_request, options};
+use super::{LONG_EVICTION_TIMEOUT, PORT, join_request, options, replica_state};
 use crate::client::key_of;
 use crate::grpc::Caller;
 use crate::http::{Method, Reply, Request};
@@ -149,7 +149,7 @@ impl Phase<'_> {
     }
 
     fn replica(&self, name: &str) -> Option<Replica> {
-        self.world.state(name)?.replica().ok()?
+        replica_state(self.world, name)
     }
 
     fn has_left(&self, name: &str) -> bool {

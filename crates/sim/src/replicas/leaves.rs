@@ -11,7 +11,7 @@ use conuredb::types::{Condition, Lifetime, Operation};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{POLL_INTERVAL, REPAIR_TIMEOUT, Scenario};
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, Scenario, replica_state};
 use crate::client::{self, key_of};
 
 const LEAVE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,7 +49,7 @@ impl Phase<'_> {
     }
 
     fn has_left(&self, name: &str) -> bool {
-        self.scenario.replica_state(name).is_none_or(|replica| replica.is_apart)
+        replica_state(self.scenario.world, name).is_none_or(|replica| replica.is_apart)
     }
 
     /// Writes to a node for as long as it is a member. Later writes would belong to another store.

@@ -7,6 +7,7 @@ use conure_harness::incompressible;
 use conure_node::actors::messages::Write;
 use conure_node::actors::messages::replica::{GetReplicas, ReplicaMember, Replicas};
 use conure_storage::eventual::step::{Coverage, Step};
+use conure_storage::storage::kv::replica::Replica;
 use conuredb::types::{Condition, Key, Lifetime, Operation};
 
 use super::*;
@@ -58,10 +59,7 @@ fn has_key(world: &World, name: &str, key: &str) -> bool {
 }
 
 fn replica_state(world: &World, name: &str) -> Replica {
-    world
-        .state(name)
-        .and_then(|state| state.replica().ok()?)
-        .expect("the node has no replica state")
+    super::replica_state(world, name).expect("the node has no replica state")
 }
 
 #[test]
@@ -77,6 +75,24 @@ fn crash_before_first_checkpoint_keeps_membership_and_join_time() {
         sleep(Duration::from_secs(1)).await;
         assert!(!replicas(&world, "n2").local.is_syncing());
         assert_eq!(members(&world, "n2").await[1].joined_ms, joined_ms);
+    });
+}
+
+/// Its version vector is that of its last checkpoint, from which the others would conclude that it has lost its disk.
+#[test]
+fn node_calls_no_member_while_it_replays_its_log() {
+    World::run(1, |world| async move {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        put(&world, "n2", "k").await;
+        world.kill("n2");
+        sleep(CONVERGENCE_TIMEOUT).await;
+        let last_seen_ms = members(&world, "n1").await[1].last_seen_ms;
+
+        start(&world, "n2", LONG_EVICTION_TIMEOUT).await;
+        world.stall_store("n2", Instant::now() + MINUTE);
+        let _ = tokio::time::timeout(MINUTE / 4, world.gateway("n2").unwrap().health()).await;
+        assert!(replicas(&world, "n2").local.is_syncing(), "the node has started already");
+        assert_eq!(members(&world, "n1").await[1].last_seen_ms, last_seen_ms);
     });
 }
 

@@ -35,6 +35,24 @@ impl World {
         }
     }
 
+    /// Copies the disks of a machine at one instant, as its hypervisor would.
+    pub fn snapshot_disks(&self, name: &str) -> Vec<MemDisk> {
+        self.trace(format_args!("take a snapshot of the disks of {name}"));
+        self.disks(name).iter().map(MemDisk::fork).collect()
+    }
+
+    /// Gives a stopped machine the disks of a snapshot, which may lack what was not synced.
+    pub fn revert_disks(&self, name: &str, disks: Vec<MemDisk>) {
+        self.trace(format_args!("give {name} the disks of a snapshot"));
+        let mut disks = disks.into_iter();
+        if let (Some(machine), Some(disk)) =
+            (self.machines.borrow_mut().get_mut(name), disks.next())
+        {
+            (machine.disk, machine.log_disk) = (disk, disks.next());
+        }
+        self.crash(name);
+    }
+
     /// Returns the disk of a machine's store.
     pub fn disk(&self, name: &str) -> Option<MemDisk> {
         self.machines.borrow().get(name).map(|machine| machine.disk.clone())

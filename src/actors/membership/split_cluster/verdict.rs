@@ -24,7 +24,7 @@ pub(super) enum Relation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OtherCluster {
     pub can_serve: bool,
-    /// Whether it has a member with the name and address of this node, which is alone in a cluster that it bootstrapped.
+    /// Whether it has a member with the name and address of this node.
     pub claims_this_node: bool,
 }
 

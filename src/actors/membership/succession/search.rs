@@ -34,7 +34,8 @@ impl Search {
         let peers = Vec::from_iter(members.into_iter().map(|it| it.raft_addr));
         let recorded = predecessors.iter().flat_map(|it| &it.addresses);
         let addresses = BTreeSet::from_iter(recorded.chain(&listed).chain(&caller).cloned());
-        let results = join_all(addresses.iter().map(|it| probe(dialer, it, |_| true))).await;
+        let results =
+            join_all(addresses.iter().map(|it| probe(dialer, it, |id| id.is_some()))).await;
         Search {
             own,
             predecessors,

@@ -92,7 +92,9 @@ impl LocalReplica {
                 ("serving", Vec::new())
             }
             NodeState::Left => ("removed", Vec::new()),
-            NodeState::Unlinked => ("waiting", vec!["an operator".to_owned()]),
+            NodeState::Unlinked | NodeState::Unrestored | NodeState::Outdated => {
+                ("waiting", vec!["an operator".to_owned()])
+            }
             _ => {
                 let wait = self.wait.load();
                 ("waiting", [&wait.sources[..], &wait.silent_members, &wait.seeds].concat())

@@ -34,10 +34,18 @@ pub struct Restriction {
     refused_on_request: &'static [Claim],
 }
 
+/// The limits of a node that is apart from its store until an operator decides. Its writes would reach no other node.
+const APART: Restriction = Restriction {
+    status: "",
+    cause: "",
+    refused: &[Claim::Write, Claim::Absence, Claim::Condition, Claim::AllKeys, Claim::Readiness],
+    refused_on_request: &[Claim::Store, Claim::Value],
+};
+
 impl Restriction {
     /// Returns `None` for a node that serves everything.
     pub fn of(state: NodeState) -> Option<&'static Restriction> {
-        use Claim::{Absence, AllKeys, Condition, Readiness, Store, Value, Write};
+        use Claim::{Absence, AllKeys, Condition, Readiness, Value, Write};
         Some(match state {
             NodeState::Alone | NodeState::Member | NodeState::Standalone => return None,
             NodeState::Fetching if planted(PlantedBug::FetchingNodeDeniesKeys) => return None,
@@ -51,8 +59,17 @@ impl Restriction {
             NodeState::Unlinked => &Restriction {
                 status: "unlinked",
                 cause: "is new, but an existing store lists it as a member",
-                refused: &[Condition, AllKeys, Readiness],
-                refused_on_request: &[Store, Value, Write, Absence],
+                ..APART
+            },
+            NodeState::Unrestored => &Restriction {
+                status: "unlinked",
+                cause: "is empty, but its backup location has data, or cannot be read",
+                ..APART
+            },
+            NodeState::Outdated => &Restriction {
+                status: "outdated",
+                cause: "has returned with writes that no other member has, to keys that the others may have deleted since",
+                ..APART
             },
             NodeState::Seeking => &Restriction {
                 status: "ok",
@@ -62,15 +79,14 @@ impl Restriction {
             },
             NodeState::Founding => &Restriction {
                 status: "ok",
-                cause: "has just started empty, and waits a few seconds for the call of an existing store",
-                refused: &[],
-                refused_on_request: &[Absence, Condition, AllKeys],
+                cause: "has just started empty, and listens for the call of an existing store",
+                refused: &[Write, Absence, Condition, AllKeys],
+                refused_on_request: &[],
             },
             NodeState::Left => &Restriction {
                 status: "left",
-                cause: "was removed and has left its store, so its data is frozen and its writes reach no other node",
-                refused: &[Readiness],
-                refused_on_request: &[Store, Value, Write, Absence, Condition, AllKeys],
+                cause: "was removed and has left its store, so its data is frozen",
+                ..APART
             },
             // `Syncing`. A node that is still starting may turn out to have left.
             _ => &Restriction {

@@ -44,6 +44,9 @@ pub(super) fn reasons(
     match leader {
         None => {
             reasons.push("no leader is known".to_string());
+            reasons.extend(context.member_ahead().map(|name| {
+                format!("{name} has committed entries that this node lacks, so this node does not campaign")
+            }));
             if let Some(address) = moved_to(context, metrics) {
                 reasons.push(format!("this node has moved to the Raft address {address}"));
             }

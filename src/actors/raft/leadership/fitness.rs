@@ -5,7 +5,8 @@
 //! * A leader that commits nothing hands over to a voter that has just sent as much to a quorum, in a fraction of the time.
 //!   Leadership thus does not circulate if all links are slow or faulty.
 //! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
-//! * A node that has just started campaigns only when it has looked for a successor of its cluster, and when any promise from
+//! * A node that has just started campaigns only when it has looked for a successor of its cluster, for members with newer data and for a node
+//!   of which it is a clone, and when any promise from
 //!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
 //!   successor has answered. The last leader has promised nothing, so it campaigns right after that search.
 
@@ -80,7 +81,14 @@ impl Fitness {
 
 /// Applies the policy until this Raft instance stops.
 pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    if context.find_successor(context.members().members).await {
+    let members = context.members().members;
+    let (has_successor, (), ()) = tokio::join!(
+        biased;
+        context.find_successor(members.clone()),
+        context.compare_histories(&members),
+        wait_while_original_runs(&context, &members)
+    );
+    if has_successor {
         return;
     }
     let spawner = &context.peers.dialer().spawner;
@@ -121,6 +129,17 @@ pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                 + if is_blocked { BLOCKED_TEST_INTERVAL } else { SLOW_TEST_INTERVAL };
         }
         context.next_tick(CHECK_INTERVAL).await;
+    }
+}
+
+/// Keeps a clone from campaigning in the name of its original, until the membership actor stops it.
+async fn wait_while_original_runs(context: &Context, members: &[Member]) {
+    let (own_id, address) = (context.own_id(), (context.peers.dialer().info)().raft_addr);
+    let moved = members.iter().find(|it| it.node_id == own_id && it.raft_addr != address);
+    while let Some(own) = moved.filter(|it| !it.raft_addr.is_empty() && context.takes_part())
+        && context.is_running_at(own_id, &own.raft_addr).await
+    {
+        sleep(CHECK_INTERVAL).await;
     }
 }
 

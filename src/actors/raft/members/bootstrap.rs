@@ -1,8 +1,7 @@
 //! Cluster bootstrap: creates a single-node cluster, to which other nodes are then added.
 //!
-//! A bootstrap node that has no other nodes to query does this when it opens an empty directory
-//! (`crate::actors::node`). Otherwise it first asks them whether a cluster already exists, and the membership actor
-//! triggers the bootstrap ([`BootstrapCluster`]). The identity is marked as that of a bootstrap node (`Founder`) before
+//! The membership actor triggers this ([`BootstrapCluster`]) once it has found no cluster to which the node belongs. Only an eventually
+//! consistent node does it when it opens an empty directory. The identity is marked as that of a bootstrap node (`Founder`) before
 //! Raft starts, so the next start completes a bootstrap that a crash interrupted.
 //!
 //! The initial entries are written to the log before Raft runs on it, so they precede every client write:
@@ -63,11 +62,11 @@ impl Shared {
         })
     }
 
-    /// Writes the initial entries of a new cluster, or those that are missing after a crash.
-    pub(crate) async fn write_initial_entries(&self, log: &LogStore) -> Result<(), String> {
+    /// Writes the initial entries of a new cluster, or those that are missing after a crash. Returns whether any were.
+    pub(crate) async fn write_initial_entries(&self, log: &LogStore) -> Result<bool, String> {
         // A restored store continues from its existing state.
         if self.context.reader.snapshot().applied().is_some() {
-            return Ok(());
+            return Ok(false);
         }
         let payloads = self.initial_payloads().map_err(|error| error.to_string())?;
         let entries = (0..).zip(payloads).map(|(index, payload)| {
@@ -76,11 +75,12 @@ impl Shared {
         });
         let next = log.next_index();
         let missing: Vec<Entry> = entries.skip_while(|entry| entry.log_id.index < next).collect();
-        if !missing.is_empty() {
-            log.begin_with(missing).await.map_err(|error| error.to_string())?;
-            log::info!("bootstrapped cluster {}", self.identity_store.identity().cluster_id);
+        if missing.is_empty() {
+            return Ok(false);
         }
-        Ok(())
+        log.begin_with(missing).await.map_err(|error| error.to_string())?;
+        log::info!("bootstrapped cluster {}", self.identity_store.identity().cluster_id);
+        Ok(true)
     }
 
     fn initial_payloads(&self) -> Result<[Payload; 2], CodecError> {

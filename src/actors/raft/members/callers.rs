@@ -15,12 +15,12 @@ use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::rpc::Request;
 
-/// Returns whether a non-member may send `request`: a membership query (`Request::Standing`), or a join for itself. A
+/// Returns whether a non-member may send `request`: a membership query (`Request::Standing`), a comparison of histories, or a join for itself. A
 /// corrupt node can thus also repeat its replacement request if the first one ended its membership but the response was
 /// lost.
 fn is_open_to_all(caller: &str, request: &Request) -> bool {
     match request {
-        Request::Standing { .. } => true,
+        Request::Standing { .. } | Request::CompareHistory(_) => true,
         Request::Join(join) => join.name == caller,
         _ => false,
     }

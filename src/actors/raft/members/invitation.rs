@@ -7,6 +7,8 @@
 //! * It was removed from its cluster, or its log has regressed.
 //! * A confirmed leader of the inviting cluster reports that it is not a member.
 //! * Its data is corrupt, and its leader has demoted it.
+//!
+//! A node whose history has forked from the inviter's refuses in every case.
 
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use super::admin::Admin;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::actor::{RaftActor, Shared};
+use crate::actors::raft::history::Relation;
 use crate::actors::raft::rpc::MemberStanding;
 use crate::actors::raft::serve::Invitation;
 use crate::storage::identity::{Identity, Standing};
@@ -50,6 +53,9 @@ impl Shared {
             self.context.log.load_full().is_none_or(|log| log.state().last.is_none());
         let same_cluster = identity.cluster_id == cluster_id;
         let is_same_or_no_cluster = same_cluster || !identity.cluster_id.is_some();
+        if status == Standing::Diverged {
+            return Err(self.divergence_error());
+        }
         if replaces == Some(identity.node_id) && is_same_or_no_cluster && self.context.is_damaged()
         {
             return self.start_new_incarnation(cluster_id).await;
@@ -64,12 +70,28 @@ impl Shared {
             }
             return Ok(identity.node_id);
         }
+        if same_cluster
+            && !self.context.is_damaged()
+            && self.context.compare_history((&inviter).into()).await? == Relation::Forked
+        {
+            self.exclude(Standing::Diverged).await;
+            return Err(self.divergence_error());
+        }
         match (status, same_cluster) {
             (Standing::Removed | Standing::LogRegressed, _) => {}
             (_, true) => self.refuse_unless_non_member(&identity, inviter).await?,
             (_, false) => self.refuse_unless_empty(&identity).await?,
         }
         self.start_new_incarnation(cluster_id).await
+    }
+
+    fn divergence_error(&self) -> RequestError {
+        let detail = format!(
+            "{} has another history than its cluster, and may have the only copy of some writes; to discard them, stop the \
+             node, move its data directory away and restart it",
+            self.identity_store.identity().name
+        );
+        RequestError::NodeConflict { detail }
     }
 
     /// Refuses to discard a log of the inviting cluster unless a confirmed leader reports that this node is not a
@@ -81,7 +103,7 @@ impl Shared {
     ) -> Result<(), RequestError> {
         let admin = Admin::new(self.context.clone());
         // The members that this node knows may all have left or moved.
-        let mut standing = admin.query_own_membership_at(&inviter).await;
+        let mut standing = admin.ask_standing_at(&(&inviter).into()).await;
         if standing == MemberStanding::Unknown {
             standing = admin.query_own_membership().await;
         }

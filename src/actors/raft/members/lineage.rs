@@ -56,7 +56,7 @@ pub struct Findings {
     pub is_provisional: bool,
     /// The names and addresses of their members that still run.
     pub running: Vec<String>,
-    /// The same for a cluster from whose backup this one was restored.
+    /// The same for a cluster from whose backup this one was restored, or that lists this node and has lost its quorum.
     pub running_ancestors: Vec<String>,
 }
 
@@ -160,7 +160,8 @@ impl Context {
         // A reserved address has never been that of a running member.
         members.retain(|it| it.node_id != own_id && it.reservation().is_none());
         let ask = async |Member { name, raft_addr, .. }| {
-            let result = probe(self.peers.dialer(), &raft_addr, |id| id != cluster_id).await;
+            let result =
+                probe(self.peers.dialer(), &raft_addr, |id| id.is_some() && id != cluster_id).await;
             let Probe::Answered(node) = result else { return None };
             let (revision, successor) =
                 (node.predecessor(cluster_id)?.revision, node.info.cluster_id);

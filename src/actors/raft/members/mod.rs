@@ -3,6 +3,7 @@
 //! * `admin`: membership changes, for the membership actor;
 //! * `level`: protocol level upgrades;
 //! * [`bootstrap`]: bootstrap of a single-node cluster;
+//! * `first_start`: what a node without a cluster is about to do;
 //! * [`directory`]: whether the files of a node allow it to start;
 //! * `etcd`: publication of a member's etcd client URL;
 //! * `callers`: authorization of peer requests;
@@ -21,6 +22,7 @@ pub(crate) mod callers;
 pub(crate) mod client_writes;
 pub mod directory;
 pub(crate) mod etcd;
+pub(crate) mod first_start;
 mod invitation;
 pub(crate) mod level;
 pub(crate) mod lineage;

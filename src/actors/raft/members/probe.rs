@@ -6,16 +6,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::first_start::Intent;
 use super::lineage::{Lineage, Predecessor};
 use crate::actors::messages::Members;
 use crate::actors::peer::dial::{DialError, Dialed, Dialer};
 use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose};
 use crate::actors::peer::link::Link;
 use crate::actors::peer::versions::Versions;
+use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{ClusterId, OLDEST_LIVE_LEVEL};
+use crate::types::{ClusterId, NodeId, OLDEST_LIVE_LEVEL, since};
 
 /// The timeout of the handshake, and that of the requests.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,9 +49,11 @@ pub(crate) struct FoundNode {
     /// Its cluster. Both are `None` if it was not asked or did not respond.
     pub members: Option<Members>,
     pub lineage: Option<Lineage>,
+    /// `None` unless it has no cluster, and was asked. Release 0.8 cannot be.
+    pub intent: Option<Intent>,
 }
 
-/// Identifies the node at an address, and asks about its cluster if `is_of_interest` holds for that.
+/// Identifies the node at an address, and asks about its cluster, or its lack of one, if `is_of_interest` holds for that.
 pub(crate) async fn probe(
     dialer: &Dialer,
     address: &str,
@@ -59,15 +63,25 @@ pub(crate) async fn probe(
     let versions = Versions::new(dialer.versions.newest(), watch::channel(OLDEST_LIVE_LEVEL).1);
     let dialer = Dialer { versions, ..dialer.clone() };
     dialer.network.resolve(address).await;
-    let info = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await {
-        Ok(Ok(Dialed { info, .. })) => info,
+    let (info, version) = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await
+    {
+        Ok(Ok(Dialed { info, version, .. })) => (info, version),
         Ok(Err(error)) => return Probe::from_error(&error),
         Err(_) => return Probe::Unknown(Doubt::Silent(format!("timed out after {TIMEOUT:?}"))),
     };
     let cluster_id = info.cluster_id;
-    let mut node = FoundNode { address: address.into(), info, members: None, lineage: None };
-    if cluster_id.is_some() && is_of_interest(cluster_id) {
-        let link = Link::open(dialer, address, Purpose::Introduction);
+    let mut node =
+        FoundNode { address: address.into(), info, members: None, lineage: None, intent: None };
+    if !is_of_interest(cluster_id) {
+        return Probe::Answered(Box::new(node));
+    }
+    let link = Link::open(dialer, address, Purpose::Introduction);
+    if !cluster_id.is_some() && version >= since::FOUNDING_INTENT {
+        let Ok(Response::Intent(document)) = ask(&link, &Request::Intent, TIMEOUT).await else {
+            return Probe::Unknown(Doubt::Silent("it did not say what it is about to do".into()));
+        };
+        node.intent = serde_json::from_str(&document).ok();
+    } else if cluster_id.is_some() {
         let lineage = async {
             if let Ok(Response::Lineage(document)) = ask(&link, &Request::Lineage, TIMEOUT).await {
                 let lineage = serde_json::from_str::<Lineage>(&document).ok();
@@ -126,5 +140,17 @@ impl FoundNode {
     /// Returns its record of `cluster_id`, if its cluster was recovered from that one.
     pub(crate) fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
         self.lineage.as_ref()?.predecessors.iter().find(|it| it.cluster_id == cluster_id)
+    }
+}
+
+impl Context {
+    /// Returns whether the incarnation `node_id` takes part in its cluster from `address`. One that is merely reachable there too
+    /// advertises another address.
+    pub(crate) async fn is_running_at(&self, node_id: NodeId, address: &str) -> bool {
+        let found = probe(self.peers.dialer(), address, |id| id.is_some()).await;
+        found.answer().is_ok_and(|node| {
+            (node.info.node_id, &*node.info.raft_addr) == (node_id, address)
+                && node.lineage.as_ref().is_none_or(|it| !it.members.is_empty())
+        })
     }
 }

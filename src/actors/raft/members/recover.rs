@@ -128,7 +128,11 @@ impl Survivor {
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
         let unusable = match identity.standing {
             // Corrupt files are rejected below. If they open, they may be the only copy left.
-            Standing::Invited | Standing::Founder | Standing::Damaged | Standing::Removed => None,
+            Standing::Invited
+            | Standing::Founder
+            | Standing::Damaged
+            | Standing::Removed
+            | Standing::Diverged => None,
             Standing::Resetting => Some("being reset"),
             Standing::Restoring => Some("being restored from a backup"),
             Standing::LogRegressed => Some("rolled back to an older state"),

@@ -1,35 +1,29 @@
-//! Nodes that must stop participating in Raft: removed, corrupt, or found to have lost acknowledged entries.
+//! Nodes that must stop participating in Raft: removed, corrupt, outdated copies, or of another history.
 //!
 //! A node's log *regresses*, that is, loses acknowledged entries, only if the node is given an older copy of its disk.
 //! A quorum that relies on that node may then lose those entries, and the node may vote twice in one term. The leader
 //! that received the acknowledgements detects the regression on its first contact
-//! (`crate::actors::raft::replication::network`) and notifies the node. A leader elected in the meantime never received
-//! the acknowledgements, and cannot detect it.
+//! (`crate::actors::raft::replication::network`) and notifies the node. If the entries are lost before that, the members that still
+//! have them find the [fork](crate::actors::raft::history).
 //!
-//! In each case the node durably records its status, stops Raft and serves only stale reads. It can return only as a
+//! In each case the node durably records its status and stops Raft. It can return only as a
 //! new incarnation: with an empty disk, or by being removed (if it is still a member) and joined again. A corrupt node
-//! is replaced automatically by its peers (`crate::actors::membership`).
+//! is replaced automatically by its peers (`crate::actors::membership`). A diverged node never discards its files itself.
 
 use actix::prelude::*;
 
+use crate::actors::messages::internal::AbortReceive;
 use crate::actors::raft::actor::{RaftActor, Shared};
+use crate::actors::raft::context::DIVERGED;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::NodeId;
 
-/// A notification that this node was removed.
+/// A notification that an incarnation of this node must stop participating.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct NoteRemoval {
+pub struct Exclude {
     pub node_id: NodeId,
-}
-
-/// A notification that this node is missing entries that it has acknowledged.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct NoteLogRegression {
-    pub node_id: NodeId,
-    /// The highest log index that it had acknowledged.
-    pub acknowledged: u64,
+    pub standing: Standing,
 }
 
 /// Logs why this node does not participate in Raft.
@@ -37,10 +31,11 @@ pub(crate) fn log_status(identity: &Identity) {
     let cluster = identity.cluster_id;
     match identity.standing {
         Standing::LogRegressed => log::error!(
-            "the data directory is missing entries that this node acknowledged to cluster {cluster}; it no \
+            "the data directory is missing entries that this node acknowledged to cluster {cluster}, or is a clone; it no \
              longer participates and serves only stale reads. Stop it, move the directory away and restart it \
              with an empty one"
         ),
+        Standing::Diverged => log::error!("{DIVERGED}"),
         Standing::Damaged => log::error!(
             "this node's data is corrupt; it no longer participates in cluster {cluster} and is waiting for \
              its peers to replace the data"
@@ -51,38 +46,40 @@ pub(crate) fn log_status(identity: &Identity) {
     }
 }
 
-/// Records `standing` durably and stops Raft for this incarnation.
-async fn stop_participating(shared: Shared, node_id: NodeId, standing: Standing) {
-    let _guard = shared.lifecycle_lock.lock().await;
-    let identity = shared.identity_store.identity();
-    // A node whose log regressed can still become `Removed`, and then rejoin, but not the reverse.
-    let is_recorded = identity.standing == standing || identity.standing == Standing::Removed;
-    if identity.node_id != node_id || is_recorded {
-        return;
-    }
-    if let Err(error) = shared.identity_store.change(|identity| identity.standing = standing) {
-        (shared.context.on_fatal)(error.to_string());
-    }
-    log_status(&shared.identity_store.identity());
-    shared.stop().await;
-}
-
-impl Handler<NoteRemoval> for RaftActor {
-    type Result = ResponseFuture<()>;
-
-    fn handle(&mut self, message: NoteRemoval, _: &mut Self::Context) -> Self::Result {
-        Box::pin(stop_participating(self.shared(), message.node_id, Standing::Removed))
+impl Shared {
+    /// Records `standing` durably and stops Raft. The caller holds the life cycle lock.
+    pub(super) async fn exclude(&self, standing: Standing) {
+        let is_change = match (self.identity_store.identity().standing, standing) {
+            // Only a diverged node keeps its files when it is added again.
+            (Standing::Diverged, _) | (Standing::Removed, Standing::LogRegressed) => false,
+            (old, new) => old != new,
+        };
+        if !is_change {
+            return;
+        }
+        if let Err(error) = self.identity_store.change(|identity| identity.standing = standing) {
+            (self.context.on_fatal)(error.to_string());
+        }
+        log_status(&self.identity_store.identity());
+        self.stop().await;
+        self.context.storage.do_send(AbortReceive);
     }
 }
 
-impl Handler<NoteLogRegression> for RaftActor {
+impl Handler<Exclude> for RaftActor {
     type Result = ResponseFuture<()>;
 
-    fn handle(&mut self, message: NoteLogRegression, _: &mut Self::Context) -> Self::Result {
-        log::error!(
-            "log regression detected: this node had acknowledged entries up to index {}, but some of them are missing",
-            message.acknowledged
-        );
-        Box::pin(stop_participating(self.shared(), message.node_id, Standing::LogRegressed))
+    fn handle(
+        &mut self,
+        Exclude { node_id, standing }: Exclude,
+        _: &mut Self::Context,
+    ) -> Self::Result {
+        let shared = self.shared();
+        Box::pin(async move {
+            let _guard = shared.lifecycle_lock.lock().await;
+            if shared.identity_store.identity().node_id == node_id {
+                shared.exclude(standing).await;
+            }
+        })
     }
 }

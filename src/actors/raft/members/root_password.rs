@@ -22,8 +22,11 @@ pub struct RootPassword {
 }
 
 impl RootPassword {
+    /// The number of its operations. Each begins an epoch of the access rules.
+    pub(super) const CHANGES: usize = 2;
+
     /// Returns the operations that create `root` and enable authentication.
-    pub(super) fn operations(&self) -> [Operation; 2] {
+    pub(super) fn operations(&self) -> [Operation; RootPassword::CHANGES] {
         let role = AccessChange::Account(AccountChange::AddRole { role: ROOT.into() });
         let user = AccessChange::SetUser {
             name: ROOT.into(),

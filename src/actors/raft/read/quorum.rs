@@ -178,11 +178,11 @@ pub(crate) fn stored_vote(context: &Context) -> Option<Vote> {
     vote_of(&context.log.load().as_ref()?.state())
 }
 
-fn term_of(log: &LogState) -> Option<u64> {
+pub(crate) fn term_of(log: &LogState) -> Option<u64> {
     vote_of(log).map(|vote| vote.leader_id.term)
 }
 
-fn vote_of(log: &LogState) -> Option<Vote> {
+pub(crate) fn vote_of(log: &LogState) -> Option<Vote> {
     format::decode(log.vote.as_ref()?).ok()
 }
 

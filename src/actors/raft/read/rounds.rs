@@ -256,8 +256,13 @@ async fn run_round(context: &Context) -> Round {
                 Some(term) => Request::ReadIndexInTerm { term, timeout_ms },
                 None => Request::ReadIndex { timeout_ms },
             };
+            let applied_end = *context.applied.borrow();
             let response = context.peers.ask(leader, &node, Lane::Forward, &request, limit);
             match unless_replaced(context, &raft, leader, true, response).await {
+                // Only a leader whose memory was reverted answers so, until its next entry shows the fork.
+                Ok(Response::ReadIndex { index }) if index + 1 < applied_end => {
+                    Err(no_leader("the leader lacks entries that this node has applied"))
+                }
                 Ok(Response::ReadIndex { index }) => Ok(index),
                 Ok(_) => Err(no_leader(&PeerError::Mismatch.to_string())),
                 Err(PeerError::Failed(error @ RequestError::NoLeader { .. })) => Err(error),

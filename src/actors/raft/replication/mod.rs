@@ -8,7 +8,9 @@
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
 
-pub(crate) mod addresses;
+pub(crate) mod acknowledged;
+mod addresses;
+mod leader_requests;
 pub(crate) mod network;
 pub(crate) mod peers;
 pub(crate) mod pipeline;

@@ -6,7 +6,6 @@
 //! an entry before a request was sent and then reports a conflict at that entry, its log has regressed. Every heartbeat
 //! makes this check, because it names the newest entry that the peer has acknowledged.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -25,22 +24,23 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
 use tokio::time::Instant;
 
+use super::acknowledged::Acknowledged;
 use super::peers::{Lane, PeerError, Peers, Timeout};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::history::Histories;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::log_needs::NeedsTable;
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::observer::{self, Event};
 use crate::actors::raft::read::lease::Promise;
-use crate::actors::raft::rpc::{self, AppendEntriesResponse, Request, Response};
+use crate::actors::raft::rpc::{self, AppendEntriesResponse, LeaderRequest, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
-use crate::actors::raft::types::{PeerNode, RaftLogId, TypeConfig, Vote};
+use crate::actors::raft::types::{PeerNode, RaftLogId, TypeConfig, Vote, log_id};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// The state that the clients of all peers share.
@@ -51,34 +51,13 @@ pub(crate) struct NetworkFactory {
     pub(super) log: LogStore,
     pub(super) log_needs: Arc<NeedsTable>,
     pub(super) fatal_cause: FatalCause,
+    pub(super) histories: Arc<Histories>,
     acknowledged: Acknowledged,
     signals: Signals,
     /// The rate limit for snapshots to each peer; 0 means unlimited.
     snapshot_bytes_per_second: u64,
     max_window_bytes: usize,
     failure_tracker: Arc<FailureTracker>,
-}
-
-/// The highest log index that each peer has acknowledged, with the leader vote under which it did so. Shared by all
-/// clients of a factory.
-#[derive(Clone, Default)]
-struct Acknowledged(Arc<Mutex<BTreeMap<NodeId, (Vote, u64)>>>);
-
-impl Acknowledged {
-    /// Returns the highest index that `peer` has acknowledged under `vote`.
-    fn get(&self, peer: NodeId, vote: &Vote) -> Option<u64> {
-        let by_peer = self.0.lock();
-        by_peer.get(&peer).filter(|(leader_vote, _)| leader_vote == vote).map(|(_, index)| *index)
-    }
-
-    fn note(&self, peer: NodeId, vote: Vote, index: u64) {
-        let mut by_peer = self.0.lock();
-        let newest = by_peer
-            .get(&peer)
-            .filter(|(leader_vote, _)| *leader_vote == vote)
-            .map_or(0, |(_, acknowledged_index)| *acknowledged_index);
-        by_peer.insert(peer, (vote, index.max(newest)));
-    }
 }
 
 impl NetworkFactory {
@@ -90,6 +69,7 @@ impl NetworkFactory {
             log,
             log_needs: context.log_needs.clone(),
             fatal_cause: context.fatal_cause.clone(),
+            histories: context.histories.clone(),
             acknowledged: Acknowledged::default(),
             signals,
             snapshot_bytes_per_second: context.timing.snapshot_bytes_per_second,
@@ -132,14 +112,18 @@ impl PeerClient {
         timeout: Duration,
         action: RPCTypes,
     ) -> Result<Response, RPCError<TypeConfig>> {
-        let is_replication = action == RPCTypes::AppendEntries
-            && self.lane == Lane::Raft
-            && !planted(PlantedBug::AppendTimesOutWhileMoving);
-        let limit = if is_replication { Timeout::Stall(timeout) } else { Timeout::total(timeout) };
         // A leader may be handing over because its entries block their connection.
         let lane = if action == RPCTypes::TransferLeader { Lane::Heartbeat } else { self.lane };
-        let result = self.peers.ask_with(self.target, &self.node, lane, &request, limit).await;
+        let result = self.peers.ask(self.target, &self.node, lane, &request, timeout).await;
         result.map_err(|error| self.rpc_error(error, action, timeout))
+    }
+
+    /// Withholds the vote request of a node that could win only because a majority has lost committed entries.
+    fn check_candidacy(&self, rpc: &VoteRequest<TypeConfig>) -> Result<(), RPCError<TypeConfig>> {
+        let ahead = self.histories.findings.member_ahead_of(rpc.last_log_id.as_ref().map(log_id));
+        let Some(name) = ahead else { return Ok(()) };
+        let error = io::Error::other(format!("{name} has committed entries that this node lacks"));
+        Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     pub(super) async fn append_within(
@@ -200,11 +184,15 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<AppendEntriesResponse, RPCError<TypeConfig>> {
         let (term, since) = (rpc.vote.leader_id.term, Instant::now());
-        let request = match self.lane {
-            Lane::Heartbeat => Request::Heartbeat(rpc),
-            _ => Request::Append(rpc),
+        let (request, timeout) = match self.lane {
+            Lane::Heartbeat => (LeaderRequest::Heartbeat(rpc), Timeout::total(limit)),
+            _ if planted(PlantedBug::AppendTimesOutWhileMoving) => {
+                (LeaderRequest::Append(rpc), Timeout::total(limit))
+            }
+            _ => (LeaderRequest::Append(rpc), Timeout::Stall(limit)),
         };
-        match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
+        let response = self.ask_as_leader(self.lane, request, timeout).await;
+        match response.map_err(|error| self.rpc_error(error, RPCTypes::AppendEntries, limit))? {
             Response::Append(response) => Ok(response),
             Response::Heartbeat { response, promise_ms } => {
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -321,6 +309,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.check_candidacy(&rpc)?;
         // In a voluntary transfer the leader notifies its followers, which then vote immediately. A failed leader
         // cannot, so a takeover uses `Succeed`, which has each voter verify the failure.
         let (term, rpc) = (rpc.vote.leader_id.term, vote_request(&rpc));
@@ -344,6 +333,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.check_candidacy(&rpc)?;
         match self
             .send_rpc(Request::PreVote(vote_request(&rpc)), option.soft_ttl(), RPCTypes::Vote)
             .await?

@@ -14,7 +14,8 @@ use crate::actors::raft::types::{
     self, EncodedBatch, Entry, Membership, PeerNode, RaftLogId, StoredMembership, raft_log_id,
 };
 use crate::codec;
-use crate::types::{Condition, Key, Lifetime};
+use crate::storage::kv::terms::TermStart;
+use crate::types::{Condition, Key, LeadershipId, Lifetime};
 
 const NODE: NodeId = 0x0102_0304_0506_0708;
 
@@ -69,6 +70,12 @@ fn offer() -> snapshot::SnapshotOffer {
     }
 }
 
+fn history() -> History {
+    let start = |term, leadership| TermStart { id: LogId { term, index: 100 * term }, leadership };
+    let terms = vec![start(2, None), start(3, Some(LeadershipId(300)))];
+    History { terms, is_partial: true, committed: Some(LogId { term: 3, index: 300 }), term: 4 }
+}
+
 fn requests() -> Vec<(&'static str, Request)> {
     let append = |entries| AppendEntriesRequest {
         vote: leader(),
@@ -101,6 +108,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         timeout,
         trace: trace(),
     };
+    let opening = Entry {
+        log_id: id(301),
+        payload: EntryPayload::Normal(EncodedBatch::opening(LeadershipId(300))),
+    };
     samples! { Request:
         Append(append(entries())),
         Vote(vote(true)),
@@ -108,7 +119,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         TransferLeader(TransferLeaderRequest::new(leader(), 2, Some(id(300)))),
         SnapshotBegin,
         SnapshotPiece { transfer: 1, sequence: 2, piece: "abc".into() },
-        SnapshotEnd { transfer: 1, vote: leader(), meta },
+        SnapshotEnd { transfer: 1, vote: leader(), meta: meta.clone() },
         Write { operation: put(), request_id: request_id(), timeout_ms, trace: trace() },
         ReadIndex { timeout_ms },
         Join(join),
@@ -150,6 +161,11 @@ fn requests() -> Vec<(&'static str, Request)> {
         SnapshotSource { transfer: 300 },
         Drain,
         Protections,
+        FromLeader(history(), LeaderRequest::Append(append(vec![opening]))),
+        FromLeader(history(), LeaderRequest::Heartbeat(append(Vec::new()))),
+        FromLeader(history(), LeaderRequest::SnapshotEnd { transfer: 1, vote: leader(), meta }),
+        CompareHistory(history()),
+        Intent,
     }
 }
 
@@ -201,6 +217,10 @@ fn responses() -> Vec<(&'static str, Response)> {
         CheckInWithLog { index: 300, full_members: vec![2], needed_by_members: vec![10, 11], needed_after_snapshot: Some(9) },
         Drain { is_complete: true },
         Protections("{}".into()),
+        History(history()),
+        HistoryNeeded,
+        Forked,
+        Intent("{}".into()),
     }
 }
 

@@ -42,6 +42,7 @@ fn effect_of(key: &str) -> Option<Effect> {
         "exit_when_removed" => Ignored("a KVS node that has left continues standalone"),
         "membership.remove_dead_after" | "membership.odd_voters" => Ignored(EVICTION),
         "membership.replace_damaged" | "membership.rejoin" => Ignored(EVICTION),
+        "membership.listen_time" => Applies,
         "root_password_file" => Refused {
             key: "root_password_file",
             instead: "users_file in its place, which `kvs add-user` creates",

@@ -213,6 +213,12 @@ pub(crate) static SETTINGS: &[Setting] = &[
     ),
     setting!("membership.rejoin", membership.rejoin, value::boolean, "true or false"),
     setting!(
+        "membership.listen_time",
+        membership.listen_time,
+        |raw| value::duration(raw, Duration::ZERO..=HOUR),
+        "a duration such as 2s, or 0s to create a store at once"
+    ),
+    setting!(
         "backup.interval",
         backup.interval,
         |raw| value::duration(raw, MILLI..=HOUR),

@@ -108,6 +108,7 @@ impl Cluster {
                 workers: crate::workers::MIN_DEFAULT,
                 ..Config::default()
             };
+            config.membership.listen_time = Duration::ZERO;
             config.storage.cache_bytes = CACHE_BYTES;
             config.storage.log_segment_bytes = LOG_SEGMENT_BYTES;
             let (sockets, running) = (Mutex::new(Some(sockets)), tokio::sync::Mutex::new(None));

@@ -1,5 +1,6 @@
-//! The write-ahead log that `etcdutl snapshot restore` creates. It alone names the members in every release, and shows
-//! whether etcd has run since.
+//! etcd's write-ahead log. That of a member may have writes that its database lacks.
+//!
+//! The one that `etcdutl snapshot restore` creates alone names the members in every release, and shows whether etcd has run since.
 //!
 //! ```text
 //! restored   checksum · metadata · snapshot · one entry for each member · hard state · snapshot · zeros
@@ -25,6 +26,9 @@ const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
+
+/// The kind of an entry that is no change of the members.
+const NORMAL_ENTRY: i32 = 0;
 
 /// The cluster that a snapshot was restored for.
 pub struct InitialCluster {
@@ -64,6 +68,46 @@ struct Envelope {
     payload: Vec<u8>,
 }
 
+#[derive(Message)]
+struct Entry {
+    #[prost(int32, tag = "1")]
+    kind: i32,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    payload: Vec<u8>,
+}
+
+/// Returns the number of requests that the log in `directory` has after the entry `applied`, or `None` if there is no log.
+pub fn count_requests_after(directory: &Path, applied: u64) -> io::Result<Option<usize>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let first = name
+            .strip_suffix(".wal")
+            .and_then(|it| u64::from_str_radix(it.split_once('-')?.1, 16).ok());
+        files.extend(first.map(|first| (path, first)));
+    }
+    files.sort();
+    let mut indexes: Vec<u64> = Vec::new();
+    let start = files.iter().rposition(|(_, first)| *first <= applied).unwrap_or(0);
+    for (path, _) in &files[start..] {
+        // A torn record at the end was not acknowledged.
+        for record in
+            records(&fs::read(path)?).map_while(|record| record).filter(|it| it.kind == ENTRY)
+        {
+            let Ok(entry) = Entry::decode(&*record.data) else { break };
+            // An entry replaces those from its index on.
+            indexes.truncate(indexes.partition_point(|index| *index < entry.index));
+            if entry.index > applied && entry.kind == NORMAL_ENTRY && !entry.payload.is_empty() {
+                indexes.push(entry.index);
+            }
+        }
+    }
+    Ok((!files.is_empty()).then_some(indexes.len()))
+}
+
 /// Returns `None` unless the log in `directory` is exactly as a restore leaves it.
 pub fn read(directory: &Path) -> io::Result<Option<InitialCluster>> {
     let file = match File::open(directory.join(FIRST_FILE)) {
@@ -79,7 +123,7 @@ pub fn read(directory: &Path) -> io::Result<Option<InitialCluster>> {
 }
 
 fn parse(bytes: &[u8]) -> Option<InitialCluster> {
-    let records = split(bytes)?;
+    let records: Vec<Record> = records(bytes).collect::<Option<_>>()?;
     let [checksum, metadata, first, entries @ .., state, last] = &records[..] else { return None };
     if [checksum, metadata, first, state, last].map(|it| it.kind)
         != [CHECKSUM, METADATA, SNAPSHOT, HARD_STATE, SNAPSHOT]
@@ -98,13 +142,13 @@ fn parse(bytes: &[u8]) -> Option<InitialCluster> {
     })
 }
 
-/// Splits the log into records. Each follows a word with its length in the lower 56 bits, and is padded to whole words.
-fn split(mut bytes: &[u8]) -> Option<Vec<Record>> {
-    let mut records = Vec::new();
-    while let Some((word, rest)) = bytes.split_first_chunk().filter(|(word, _)| **word != [0; 8]) {
-        let len = usize::try_from(u64::from_le_bytes(*word) << 8 >> 8).ok()?;
-        records.push(Record::decode(rest.get(..len)?).ok()?);
-        bytes = rest.get(len.next_multiple_of(8)..)?;
-    }
-    Some(records)
+/// Splits the log into records, of which an invalid one is `None`. Each follows a word with its length in the lower 56 bits, and is
+/// padded to whole words.
+fn records(mut bytes: &[u8]) -> impl Iterator<Item = Option<Record>> {
+    std::iter::from_fn(move || {
+        let (word, rest) = bytes.split_first_chunk().filter(|(word, _)| **word != [0; 8])?;
+        let len = (u64::from_le_bytes(*word) << 8 >> 8) as usize;
+        bytes = rest.get(len.next_multiple_of(8)..).unwrap_or_default();
+        Some(rest.get(..len).and_then(|record| Record::decode(record).ok()))
+    })
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use conure_base::config::kvs::KvsConfig;
 use conure_storage::storage::disk::FileDisk;
+use conure_storage::storage::identity::Identity;
 use conure_storage::text;
 
 use crate::directory_checks::read_identity;
@@ -14,34 +15,22 @@ use crate::from_etcd::holds_node;
 
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
-/// Checks a node whose configuration file is `file`. `is_named` says whether the operator has set its name. Returns a warning if
-/// that name may be new for existing data.
-pub fn check(config: &KvsConfig, file: &Path, is_named: bool) -> Result<Option<String>, String> {
+/// Checks a node whose configuration file is `file`.
+pub fn check(config: &KvsConfig, file: &Path) -> Result<(), String> {
     let directory = config.node_dir();
     // If the directory is unreadable, the start fails next and says why.
     if directory.try_exists().unwrap_or(true) {
-        return Ok(None);
+        return Ok(());
     }
     let cause = other_configuration(file)
         .or_else(|| misplaced_data(config, file))
-        .or_else(|| other_node(config, is_named));
-    if let Some(cause) = cause {
-        return Err(format!(
-            "refusing to start the new, empty node {}: {cause}. If you do want a new node, create the directory {} first",
-            config.node_id,
-            directory.display()
-        ));
-    }
-    let was_renamed = |it: &PathBuf| {
-        read_identity(it).is_some_and(|it| it.is_eventual && it.name != config.node_id)
-    };
-    Ok(stopped_nodes(config, was_renamed).map(|found| {
-        format!(
-            "{} is a new node and starts empty: it does not have the keys of the stopped node in {found}. To continue as that node, \
-             set node_id to its name",
-            config.node_id
-        )
-    }))
+        .or_else(|| other_node(config));
+    let Some(cause) = cause else { return Ok(()) };
+    Err(format!(
+        "refusing to start the new, empty node {}: {cause}. If you do want a new node, create the directory {} first",
+        config.node_id,
+        directory.display()
+    ))
 }
 
 /// Looks for the configuration file that was meant instead of a missing one.
@@ -105,38 +94,25 @@ fn misplaced_data(config: &KvsConfig, file: &Path) -> Option<String> {
     })
 }
 
-/// Looks for a stopped node in `data_dir` that this one may have been.
-fn other_node(config: &KvsConfig, is_named: bool) -> Option<String> {
+/// Looks for a stopped node in `data_dir` that this one may have been, unless it has seeds, from which it gets the data.
+fn other_node(config: &KvsConfig) -> Option<String> {
     let is_meant = |directory: &PathBuf| {
-        let (name, identity) =
-            (directory.file_name().unwrap_or_default().to_string_lossy(), read_identity(directory));
-        match identity {
-            // A directory such as `node1.old` was moved away on purpose.
-            Some(identity) if identity.name == config.node_id => {
-                identity.is_eventual && !name.contains(&config.node_id)
-            }
-            Some(identity) if !identity.is_eventual => false,
-            _ => !is_named || name.eq_ignore_ascii_case(&config.node_id),
-        }
+        let name = directory.file_name().unwrap_or_default().to_string_lossy();
+        // A directory such as `node1.old` was moved away on purpose.
+        let was_moved = |it: &Identity| name != it.name && name.contains(&it.name);
+        read_identity(directory).is_none_or(|it| it.is_eventual && !was_moved(&it))
     };
-    stopped_nodes(config, is_meant).map(|found| {
-        format!(
-            "it has no seeds, and there is data of a stopped node in {found}. To continue as that node, set node_id to its \
-             name, which its directory must have too"
-        )
-    })
-}
-
-/// Lists the matching directories of stopped nodes, unless this node has seeds, from which it gets the data.
-fn stopped_nodes(config: &KvsConfig, matches: impl Fn(&PathBuf) -> bool) -> Option<String> {
-    if !config.seed_nodes.is_empty() {
-        return None;
-    }
     let stopped = entries(Path::new(&config.data_dir))
-        .filter(|it| holds_node(it) && matches(it) && FileDisk::open_read_only(it).is_ok());
+        .filter(|it| holds_node(it) && is_meant(it) && FileDisk::open_read_only(it).is_ok());
     let mut found = Vec::from_iter(stopped.map(|it| it.display().to_string()));
     found.sort();
-    (!found.is_empty()).then(|| found.join(" and "))
+    (config.seed_nodes.is_empty() && !found.is_empty()).then(|| {
+        format!(
+            "it has no seeds, and there is data of a stopped node in {}. To continue as that node, set node_id to its \
+             name, which its directory must have too",
+            found.join(" and ")
+        )
+    })
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -14,6 +14,6 @@ pub(crate) const KVS_LEAVE: &[Parameter] = &[
     parameter(
         "handover",
         Kind::Flag,
-        "Refuses to remove a node that is unreachable, even if it seems dead.",
+        "Has no effect: without `force`, a node always hands its writes over.",
     ),
 ];

@@ -37,7 +37,7 @@ pub use self::identity::{StoreId, StoreIds};
 pub use self::members::Members;
 pub use self::node_state::NodeState;
 pub use self::origins::OriginHistory;
-pub use self::resync::{ResyncAction, resync_action};
+pub use self::resync::{ResyncAction, may_undo_delete, resync_action};
 pub use self::stamp::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 pub use self::step::Step;
 pub use self::vector::Vector;

@@ -24,9 +24,14 @@ pub enum NodeState {
     Left,
     /// The operator has declared the node a store of its own.
     Standalone,
-    /// The node is alone, but has started empty so recently that a store which lists it may not have called yet. It is
-    /// stored as `Alone`.
+    /// The node is alone, but has started empty so recently that a store which lists it may not have called yet. Its
+    /// requests wait. It is stored as `Alone`.
     Founding,
     /// The stored form of `Fetching` for a node that had a store before a merge. It waits only while its fetch makes progress.
     Merging,
+    /// The node has returned with writes that the others may have deleted since, and waits for an operator. It is not stored, because
+    /// each start finds that again.
+    Outdated,
+    /// The node has no data, but its backup location has, or cannot be read. It is not stored either.
+    Unrestored,
 }

@@ -4,6 +4,7 @@
 //! and a cluster that ran separately. The node scans all data of a member and compares key by key. It sends data to no
 //! other node until the resync is complete.
 
+use super::gc::SyncState;
 use super::stamp::{HybridTimestamp, Stamp};
 use super::vector::Vector;
 
@@ -46,6 +47,12 @@ pub fn resync_action(
         },
         _ => ResyncAction::Take,
     }
+}
+
+/// Returns whether copying a local value may undo a delete. The member has no version of that key and has never seen this one, but has
+/// purged tombstones that are newer.
+pub fn may_undo_delete(local: &Stamp, remote: &SyncState) -> bool {
+    !remote.vector.covers(local.dot()) && local.time <= remote.settled.time
 }
 
 #[cfg(test)]

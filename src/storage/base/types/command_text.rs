@@ -44,6 +44,7 @@ impl fmt::Display for Command {
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
+            Operation::RecordFork { unix_ms } => write!(f, "record a fork before {unix_ms} ms"),
             Operation::DecideRecovery { is_successor: true } => {
                 f.write_str("replace the old cluster")
             }

@@ -109,3 +109,7 @@ pub struct LogId {
     pub term: u64,
     pub index: u64,
 }
+
+/// The random number that a leader puts into its first entry. A term can be used twice if machines go back in time, but this cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeadershipId(pub u64);

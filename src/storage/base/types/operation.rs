@@ -170,6 +170,10 @@ pub enum Operation {
     DecideRecovery {
         is_successor: bool,
     },
+    /// Records that the backup has later writes than this store had at a wall-clock time, so the store has gone back before then.
+    RecordFork {
+        unix_ms: u64,
+    },
 }
 
 impl Operation {

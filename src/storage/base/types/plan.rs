@@ -124,6 +124,7 @@ impl Operation {
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
+            | Operation::RecordFork { .. }
             | Operation::ClockStep { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

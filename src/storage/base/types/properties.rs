@@ -113,6 +113,7 @@ impl Operation {
             Operation::ClockAhead { .. } => ("set_clock_offset", Internal),
             Operation::ClockStep { .. } => ("set_clock_offset", Internal),
             Operation::DecideRecovery { .. } => ("decide_recovery", Internal),
+            Operation::RecordFork { .. } => ("record_fork", Internal),
             Operation::ClockBound { .. } => ("set_clock_offset", Internal),
             Operation::EtcdUrl { .. } => ("update_member", Internal),
             Operation::SetMemberAttribute { .. } => ("update_member", Internal),

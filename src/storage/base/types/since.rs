@@ -14,3 +14,12 @@ pub const DELEGATED_TOKENS: Level = 14;
 
 /// All members have run with protected mode, so a start no longer asks whether it would lock their clients out.
 pub const PROTECTED_MODE: Level = 14;
+
+/// A leader's first entry has a [`LeadershipId`](super::LeadershipId), the store records the terms, and members compare their histories.
+pub const LEADERSHIP_IDS: Level = 14;
+
+/// `Request::Intent`. This depends only on the version of the connection.
+pub const FOUNDING_INTENT: Level = 14;
+
+/// `Operation::RecordFork`.
+pub const RECORDED_FORKS: Level = 14;

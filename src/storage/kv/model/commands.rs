@@ -36,6 +36,9 @@ impl Generator<'_> {
     fn payload(&mut self) -> Payload {
         let now_ms = self.model.clock_ms;
         let time_ms = match self.below(100) {
+            0 if self.model.level >= crate::types::since::LEADERSHIP_IDS => {
+                return Payload::Opening(crate::types::LeadershipId(self.state));
+            }
             0 => return Payload::Blank,
             1 => now_ms + 1_500,
             // The clock of a new leader may be behind.

@@ -14,6 +14,7 @@ pub(super) fn first_level(operation: &Operation) -> Level {
         {
             13
         }
+        Operation::RecordFork { .. } => 14,
         Operation::DecideRecovery { .. } => 13,
         Operation::ClockBound { .. } => 12,
         Operation::PutKeepingExpiry { .. }

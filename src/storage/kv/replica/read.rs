@@ -9,7 +9,7 @@ use super::version_meta::decode_tombstone;
 use super::write::split_expiry_key;
 use super::{EXPIRY_PREFIX, REPLICA, Replica, STAMPS, VersionMeta};
 use crate::eventual::step::{Content, ReplicatedRecord};
-use crate::eventual::{GcHorizon, Stamp, Vector};
+use crate::eventual::{GcHorizon, Stamp, SyncState, Vector, may_undo_delete};
 use crate::storage::TreeId;
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
@@ -185,6 +185,23 @@ impl KvSnapshot {
         limits: Limits,
     ) -> Result<ScanChunk, StorageError> {
         self.scan(replica, key_bounds(after, &None), limits, is_not_covered(covered), |_| false)
+    }
+
+    /// Returns the keys in `(after, to]` whose values [may undo a delete](may_undo_delete) if a member in the state `remote` lacks them.
+    pub fn outdated_values(
+        &self,
+        replica: &Replica,
+        (after, to): (&Option<Key>, &Option<Key>),
+        remote: &SyncState,
+    ) -> Result<Vec<Key>, StorageError> {
+        let mut keys = Vec::new();
+        self.visit_retained(replica, key_bounds(after, to), |Version { key, meta, entry }| {
+            if entry.is_some() && may_undo_delete(&meta.stamp, remote) {
+                keys.push(copy_key(key)?);
+            }
+            Ok(ControlFlow::<()>::Continue(()))
+        })?;
+        Ok(keys)
     }
 
     /// Returns all versions after `after`, omitting the values of those that `covered` covers.

@@ -137,6 +137,9 @@ mod built {
             PlantedBug::AdmissionConfirmsNothing | PlantedBug::ClosedTakenForRejected => {
                 with("bad_network,recovery")
             }
+            PlantedBug::LeadershipIdIgnored => with("revert"),
+            PlantedBug::FounderIgnoresCaller => with("wipe"),
+            PlantedBug::FoundersNotCompared => with("member_list,reordered_lists"),
             PlantedBug::ResumedAtWrongKey => with("interrupted_snapshots"),
             PlantedBug::TrimmedByStoredLength => with("small_history"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),

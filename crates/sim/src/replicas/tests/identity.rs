@@ -1,6 +1,6 @@
 //! Store IDs, seeds with several addresses, and nodes that change their address.
 
-use conure_node::actors::messages::replica::Leave;
+use conure_node::actors::messages::replica::{Leave, RemoveFormerMember};
 
 use super::*;
 
@@ -177,5 +177,35 @@ fn seed_name_is_resolved_again() {
         sleep(MINUTE).await;
         world.addresses.publish(SEED_NAME, &names);
         assert_one_store(&world, &["n1", "n2"]).await;
+    });
+}
+
+/// Its port is open, because another member has got its address. That is no sign of its death.
+#[test]
+fn member_that_has_moved_is_not_removed_as_dead() {
+    World::run(1, |world| async move {
+        let names = ["n1", "n2", "n3"].map(String::from);
+        let start = async |name| {
+            let options = wildcard_options(name, &[SEED_NAME], LONG_EVICTION_TIMEOUT);
+            world.start_replica(name, options).await;
+        };
+        let addresses = names.each_ref().map(|name| world.addresses.assign_new(name));
+        world.addresses.publish(SEED_NAME, &names);
+        join_all(["n1", "n2", "n3"].map(start)).await;
+        assert_one_store(&world, &["n1", "n2", "n3"]).await;
+
+        world.crash("n1");
+        for name in ["n1", "n3"] {
+            world.network.cut(name, "n2");
+            world.network.cut("n2", name);
+        }
+        world.addresses.assign_new("n2");
+        world.addresses.assign("n3", addresses[1]);
+        put(&world, "n2", "only on n2").await;
+        start("n1").await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        let removal = RemoveFormerMember("n2".into());
+        let removed = replicas(&world, "n1").remove_former_member.send(removal).await.unwrap();
+        assert!(removed.is_err_and(|error| error.to_string().contains("stays a member")));
     });
 }

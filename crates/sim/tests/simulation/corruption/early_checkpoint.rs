@@ -36,3 +36,25 @@ fn founder_with_checkpoint_from_before_the_joins_is_replaced() {
         check_replaced_and_restored(&world, "n1", previous_id, "n2", &marked).await;
     });
 }
+
+/// A corrupt meta page has this effect. The log no longer continues that checkpoint, so neither of them lists the other members.
+#[test]
+fn founder_whose_store_falls_back_to_its_first_checkpoint_is_replaced() {
+    World::run(14, |world| async move {
+        world.start("n1", &[]).await;
+        clients::wait_for_voters(&world, &["n1"], 1).await;
+        put_marked(&world, "n1", 42).await;
+        sleep(Duration::from_secs(1)).await;
+        let checkpoint = world.disk("n1").unwrap().contents().remove(kv::FILE).unwrap();
+        world.start("n2", &["n1"]).await;
+        world.start("n3", &["n1"]).await;
+        clients::wait_for_voters(&world, &NAMES, 3).await;
+        let marked = put_marked(&world, "n1", 200).await;
+        sleep(Duration::from_secs(1)).await;
+        let previous_id = id_of(&world, "n2", "n1").await;
+        world.kill("n1");
+        world.disk("n1").unwrap().open(kv::FILE).unwrap().write_at(0, &checkpoint).unwrap();
+        world.start("n1", &["n2"]).await;
+        check_replaced_and_restored(&world, "n1", previous_id, "n2", &marked).await;
+    });
+}

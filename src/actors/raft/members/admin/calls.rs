@@ -5,10 +5,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Admin, Peer, peer_node};
-use crate::actors::messages::{Join, Member, RequestError, drain};
+use crate::actors::messages::{Join, Member, Members, RequestError, drain};
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose, Reject};
 use crate::actors::peer::link::Link;
+use crate::actors::raft::history::PeerName;
 use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
@@ -268,14 +269,27 @@ impl Admin {
     }
 
     /// Like [`Admin::query_own_membership`], but asks one node, at the address that it advertises.
-    pub(crate) async fn query_own_membership_at(&self, node: &PeerInfo) -> MemberStanding {
+    pub(crate) async fn ask_standing_at(&self, node: &PeerName) -> MemberStanding {
         let purpose = Purpose::Member { expect: node.node_id };
-        let link = Link::open(self.context.peers.dialer().clone(), &node.raft_addr, purpose);
+        let link = Link::open(self.context.peers.dialer().clone(), &node.address, purpose);
         let request = Request::Standing { node_id: self.context.own_id() };
         match ask(&link, &request, RPC_TIMEOUT).await {
             Ok(Response::Standing(status)) => status,
             _ => MemberStanding::Unknown,
         }
+    }
+
+    /// Returns this node's entry in the member list of a peer that follows a leader.
+    pub(crate) async fn own_entry_at_peers(&self) -> Option<Member> {
+        let own = self.context.own_id();
+        for member in self.members().iter().filter(|it| it.node_id != own) {
+            if let Ok(Response::Members(Some(Members { leader: Some(_), members }))) =
+                self.send_to_member(member, &Request::Members, RPC_TIMEOUT).await
+            {
+                return members.into_iter().find(|it| it.node_id == own);
+            }
+        }
+        None
     }
 
     async fn send_to_member(

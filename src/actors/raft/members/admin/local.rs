@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::Admin;
 use crate::actors::messages::Member;
+use crate::actors::raft::members::root_password::RootPassword;
 use crate::storage::identity::Standing;
-use crate::types::{Access, ClusterId, NodeId, ROOT};
+use crate::types::{Access, ClusterId, NodeId, ROOT, TokenKind};
 
 impl Admin {
     /// Returns the id of this node's current incarnation.
@@ -39,12 +40,18 @@ impl Admin {
         (identity.standing == Standing::Removed).then_some(identity.node_id)
     }
 
-    /// Returns whether this node's store has ever had a key, or has a lease, or has accounts that its settings have not created.
+    /// Returns whether this node's store has ever had a key, or has a lease, or has accounts, passwords or permanent tokens that its settings have
+    /// not created.
     pub(crate) fn holds_data(&self) -> bool {
         let state = self.context.reader.snapshot();
         let initial = usize::from(self.context.root_password.is_some());
         let has_accounts = |access: Arc<Access>| {
-            access.users.len() > initial || access.roles.keys().any(|name| name != ROOT)
+            access.users.len() > initial
+                || access.roles.keys().any(|name| name != ROOT)
+                || access.epoch > (initial * RootPassword::CHANGES) as u64
+                || access.tokens.iter().any(|(key, token)| {
+                    TokenKind::from_key(key) == TokenKind::Stored && token.expires_at_ms == 0
+                })
         };
         !state.is_unwritten()
             || state.lease_count() > 0

@@ -136,10 +136,11 @@ mod tests {
 
     #[test]
     fn member_starts_only_with_every_entry_and_its_own_log() {
-        use Standing::{Damaged, Founder, Invited, LogRegressed, Removed};
-        for contents in
-            all_contents(&[Invited, Founder, Removed, LogRegressed, Damaged].map(Some), true)
-        {
+        use Standing::{Damaged, Diverged, Founder, Invited, LogRegressed, Removed};
+        for contents in all_contents(
+            &[Invited, Founder, Removed, LogRegressed, Damaged, Diverged].map(Some),
+            true,
+        ) {
             let expected = match (&contents.log, &contents.store) {
                 (Part::Missing, Part::Intact(RESTORED)) => (contents.standing == Some(Founder)
                     && !contents.has_run)

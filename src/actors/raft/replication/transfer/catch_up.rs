@@ -20,7 +20,7 @@ use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, Snapshot
 use crate::actors::raft::format;
 use crate::actors::raft::replication::network::PeerClient;
 use crate::actors::raft::replication::peers::{Lane, PeerError, Timeout, ask_with};
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::rpc::{LeaderRequest, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{
     SnapshotMeta, TypeConfig, Vote, expected_bytes, log_id, raft_log_id,
@@ -203,10 +203,10 @@ impl<'a> CatchUp<'a> {
         let meta = meta
             .filter(|meta| meta.last_log_id == Some(raft_log_id(offer.last)))
             .ok_or(PeerError::Mismatch)?;
-        let end = Request::SnapshotEnd { transfer: offer.transfer, vote: self.vote, meta };
+        let end = LeaderRequest::SnapshotEnd { transfer: offer.transfer, vote: self.vote, meta };
         // The end of the source is no longer a failure.
         self.own_source = None;
-        match self.ask(&end).await? {
+        match self.client.ask_as_leader(Lane::Raft, end, Timeout::Stall(self.pace.timeout)).await? {
             Response::SnapshotEnd(reply)
                 if reply.vote == self.vote && offer.last.index < self.target.index =>
             {

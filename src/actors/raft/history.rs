@@ -1,0 +1,212 @@
+//! The comparison of two members' histories, which may have forked if machines went back in time or were cloned.
+//!
+//! Raft takes two entries with the same term and index for the same entry. That fails if a majority has forgotten a term, and
+//! uses it again. So each leader puts a random [`LeadershipId`](crate::types::LeadershipId) into its first entry (`opening`), and the
+//! store remembers where the terms began (`storage::kv::terms`). Two logs have *forked* if a term begins differently in them, or if
+//! one lacks an entry that the other knows to be committed, although Raft guarantees that it has it (`summary`).
+//!
+//! * A leader sends its last terms with every append. A follower accepts nothing from a leadership before it has compared them.
+//! * A node that starts compares its history with that of every member before it campaigns. While a member has committed entries that
+//!   it lacks, it helps to elect no leader without them. A running member thus prevents the fork.
+//! * A node that has forked from a leader with a quorum stops (`membership::divergence`).
+//!
+//! docs/design/recovery.md, "Forked histories", has the reasons and the limits.
+
+mod findings;
+mod opening;
+mod summary;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use futures_util::future::join_all;
+
+pub(crate) use self::findings::{Evidence, Findings, PeerName};
+pub(super) use self::opening::Openings;
+pub use self::summary::History;
+pub(crate) use self::summary::Relation;
+use super::context::Context;
+use super::format::encode_entry;
+use super::members::admin::peer_node;
+use super::replication::peers::{PeerError, ask};
+use super::rpc::{Request, Response};
+use super::types::{Entry, log_id};
+use crate::actors::messages::{Member, RequestError};
+use crate::actors::peer::handshake::Purpose;
+use crate::actors::peer::link::Link;
+use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::error::StorageError;
+use crate::storage::kv::KvReader;
+use crate::storage::kv::terms::{TermStart, Terms};
+use crate::storage::log::{Log, LogEntry};
+use crate::sync::Mutex;
+use crate::types::{Revision, since};
+
+/// The timeout of a comparison, which is that of the other queries at a start.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The generation of a store and the term of its last entry, which together determine its terms.
+type AppliedTerm = (u64, Option<u64>);
+
+/// This node's history, and what it has found out about those of its peers.
+pub struct Histories {
+    reader: KvReader,
+    log: Arc<ArcSwapOption<Log>>,
+    /// The last leadership whose log is known to continue this node's.
+    accepted: Mutex<Option<TermStart>>,
+    /// The end of this node's history when it was last elected.
+    as_leader: Mutex<Option<History>>,
+    /// The terms of the store, as they were last read.
+    applied_terms: ArcSwapOption<(AppliedTerm, Arc<Terms>)>,
+    pub(crate) findings: Findings,
+}
+
+impl Histories {
+    pub(crate) fn new(reader: KvReader, log: Arc<ArcSwapOption<Log>>) -> Histories {
+        let (accepted, as_leader, applied_terms, findings) = Default::default();
+        Histories { reader, log, accepted, as_leader, applied_terms, findings }
+    }
+
+    pub(super) fn own(&self) -> io::Result<History> {
+        let log = self.log.load_full().ok_or_else(|| io::Error::other("the log is not open"))?;
+        History::read(&self.reader.snapshot(), &log)
+    }
+
+    /// Returns the terms of the newest state, and its revision.
+    pub(crate) fn applied_terms(&self) -> Result<(Arc<Terms>, Revision), StorageError> {
+        let (generation, state) = self.reader.snapshot_with_generation();
+        let key = (generation, state.applied().map(|id| id.term));
+        if let Some((_, terms)) =
+            self.applied_terms.load().as_deref().filter(|(read_at, _)| *read_at == key)
+        {
+            return Ok((terms.clone(), state.revision()));
+        }
+        let terms = Arc::new(state.terms()?);
+        self.applied_terms.store(Some(Arc::new((key, terms.clone()))));
+        Ok((terms, state.revision()))
+    }
+
+    /// Returns what the leader of `term` sends with each request.
+    pub(super) fn of_leader(&self, term: u64) -> io::Result<History> {
+        let mut cached = self.as_leader.lock();
+        match cached.as_ref().filter(|it| it.newest().is_some_and(|start| start.id.term == term)) {
+            Some(history) => Ok(history.clone()),
+            None => Ok(cached.insert(self.own()?.into_end()).clone()),
+        }
+    }
+
+    /// Compares the history that a leader has sent with a request, unless its leadership is accepted already.
+    pub(super) fn compare_with_leader(
+        &self,
+        leader: impl FnOnce() -> PeerName,
+        theirs: &History,
+    ) -> io::Result<Relation> {
+        let is_accepted = theirs.newest().is_some() && *self.accepted.lock() == theirs.newest();
+        if is_accepted || planted(PlantedBug::LeadershipIdIgnored) {
+            return Ok(Relation::Compatible);
+        }
+        Ok(self.record(leader(), &self.own()?, theirs))
+    }
+
+    /// Compares two histories, and records the result.
+    pub(super) fn record(&self, peer: PeerName, own: &History, theirs: &History) -> Relation {
+        let relation = match own.relation_to(theirs) {
+            _ if planted(PlantedBug::LeadershipIdIgnored) => Relation::Compatible,
+            relation => relation,
+        };
+        match relation {
+            Relation::Forked => self.findings.note_fork(peer, Evidence::Terms),
+            Relation::Compatible => {
+                if theirs.has_all_commits_of(own) {
+                    *self.accepted.lock() = theirs.newest();
+                }
+                self.findings.note_compatible(peer, theirs.committed);
+            }
+            Relation::Unknown => {}
+        }
+        relation
+    }
+
+    /// Returns whether the log has other contents under the id of one of these entries. A leader whose memory was reverted too
+    /// continues its leadership, so that only the entries show the fork.
+    pub(super) fn has_other_version_of(&self, entries: &[Entry]) -> bool {
+        let log = self.log.load();
+        let Some(log) = log.as_ref() else { return false };
+        let mut resent = entries
+            .iter()
+            .take_while(|it| log.state().last.is_some_and(|last| it.log_id.index <= last.index));
+        resent.any(|entry| {
+            let id = log_id(&entry.log_id);
+            if log.term_at(id.index) != Some(id.term) || planted(PlantedBug::LeadershipIdIgnored) {
+                return false;
+            }
+            let stored = log.read(id.index..id.index + 1, 0).unwrap_or_default();
+            let differs = |new: LogEntry| {
+                stored.iter().any(|old| old.id == new.id && old.payload != new.payload)
+            };
+            encode_entry(entry).is_ok_and(differs)
+        })
+    }
+
+    /// Discards everything, for a new incarnation.
+    pub(super) fn forget(&self) {
+        (*self.accepted.lock(), *self.as_leader.lock()) = (None, None);
+        self.findings.forget();
+    }
+}
+
+impl Context {
+    /// Handles [`Request::CompareHistory`].
+    pub(super) fn answer_comparison(
+        &self,
+        peer: PeerName,
+        theirs: &History,
+    ) -> Result<Response, RequestError> {
+        let own = self.histories.own().map_err(unreadable)?;
+        self.histories.record(peer, &own, theirs);
+        Ok(Response::History(own))
+    }
+
+    /// Compares this node's history with those of the members that respond.
+    pub(crate) async fn compare_histories(&self, members: &[Member]) {
+        let is_other = |it: &&Member| it.node_id != self.own_id() && it.reservation().is_none();
+        let compare = async |member: &Member| {
+            let address = self.peers.address(member.node_id, &peer_node(member, false));
+            let peer = PeerName { node_id: member.node_id, name: member.name.clone(), address };
+            self.compare_history(peer).await
+        };
+        join_all(members.iter().filter(is_other).map(compare)).await;
+    }
+
+    /// Compares this node's history with that of a peer. Both record the result.
+    pub(crate) async fn compare_history(&self, peer: PeerName) -> Result<Relation, RequestError> {
+        if self.level() < since::LEADERSHIP_IDS {
+            return Ok(Relation::Unknown);
+        }
+        let (own_id, own) = (self.own_id(), self.histories.own().map_err(unreadable)?);
+        let purpose = Purpose::Member { expect: peer.node_id };
+        let link = Link::open(self.peers.dialer().clone(), &peer.address, purpose);
+        let error = match ask(&link, &Request::CompareHistory(own.clone()), TIMEOUT).await {
+            Ok(Response::History(theirs)) if self.own_id() == own_id => {
+                return Ok(self.histories.record(peer, &own, &theirs));
+            }
+            Ok(_) => PeerError::Mismatch,
+            Err(error) => error,
+        };
+        let reason =
+            format!("failed to compare this node's log with that of {}: {error}", peer.name);
+        Err(RequestError::NotReady { reason })
+    }
+
+    /// Returns a member that has committed entries which this node lacks, as of their last comparison.
+    pub(crate) fn member_ahead(&self) -> Option<String> {
+        let last = self.log.load().as_ref()?.state().last.max(self.reader.snapshot().applied());
+        self.histories.findings.member_ahead_of(last)
+    }
+}
+
+pub(super) fn unreadable(error: io::Error) -> RequestError {
+    RequestError::NotReady { reason: format!("failed to read this node's history: {error}") }
+}

@@ -1,0 +1,59 @@
+//! The state of a node that has no cluster yet. `membership::discovery` decides what it does.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::actors::raft::context::Context;
+use crate::sync::Mutex;
+
+/// The time for which requests wait for the next step of a decision that is in progress.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// What a node without a cluster tells the others in its list. It travels as JSON, so that a later release can add fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Intent {
+    /// Whether it has listened for long enough, so that the other fields are final.
+    pub has_listened: bool,
+    /// Whether a member of a running cluster has called it, and may list it.
+    pub is_expected_elsewhere: bool,
+    /// Whether it bootstraps a cluster unless something speaks against that.
+    pub may_bootstrap: bool,
+}
+
+pub(crate) struct FirstStart {
+    pub listen_time: Duration,
+    pub intent: Mutex<Intent>,
+    /// The time until which requests wait for a cluster instead of failing.
+    decided_by: Mutex<Instant>,
+}
+
+impl FirstStart {
+    pub(crate) fn new(listen_time: Duration) -> FirstStart {
+        let decided_by = Mutex::new(Instant::now() + listen_time + STEP_TIMEOUT);
+        FirstStart { listen_time, intent: Mutex::default(), decided_by }
+    }
+
+    /// Records whether the node expects to have a cluster in a moment.
+    pub(crate) fn set_deciding(&self, is_deciding: bool) {
+        let timeout = if is_deciding { STEP_TIMEOUT } else { Duration::ZERO };
+        *self.decided_by.lock() = Instant::now() + timeout;
+    }
+
+    pub(crate) fn is_deciding(&self) -> bool {
+        Instant::now() < *self.decided_by.lock()
+    }
+}
+
+impl Context {
+    /// Waits until this node has a cluster, or has found that it must wait for one.
+    pub(crate) async fn until_first_decision(&self) {
+        while !self.identity.borrow().cluster_id.is_some() && self.first_start.is_deciding() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
