@@ -62,6 +62,7 @@ pub(super) static PAGES: &[(&str, &str)] = embed![
     "design/storage.md",
     "design/time.md",
     "guides/bucket.md",
+    "guides/disk-snapshots.md",
     "guides/kvs-three-machines.md",
     "guides/lost-quorum.md",
     "guides/migrating-from-etcd.md",

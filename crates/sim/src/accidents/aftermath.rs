@@ -14,7 +14,7 @@ use crate::recovery;
 use crate::slow_links::adjust_deadline;
 
 /// The problems that explain why members serve nothing, or have keys that the others lack.
-const EXPLANATIONS: [&str; 5] =
+const EXPLANATIONS: [&str; 4] =
     ["history_diverged", "no_quorum", "split_cluster", "old_cluster_running"];
 
 /// `known` are the keys that the machines without an accident had.
