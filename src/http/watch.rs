@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! retry: 1000               the delay before a browser reconnects
-//! id: 9f3c.41               the start position: after revision 41
+//! id: 41                    the start position: after revision 41
 //!
 //! event: put
 //! data: {"key":"a","value":"1","mod_revision":42,"create_revision":42,"version":1}
-//! id: 9f3c.42
+//! id: 42
 //!
 //! : heartbeat               after 15 s without events; its id reports the progress
-//! id: 9f3c.57
+//! id: 57
 //! ```
 //!
 //! A client resumes by sending `id` back as `Last-Event-ID`, so an `id` appears only where a watch can resume: on the
@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
-use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::http::header::{ACCEPT, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 
@@ -92,7 +92,10 @@ pub(crate) async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         return Ok(ended_stream("this node has no leader, and has not reached the position", last));
     }
     let cluster_id = if origin.is_none() { cluster_id(position, state).await } else { None };
-    let events = EventStream::new(watching, Positions::new(origin, state), range, permit, state);
+    let is_opaque =
+        is_event_source(request) || last_position.is_some_and(|last| last.origin.is_some());
+    let positions = Positions::new(origin, is_opaque, state);
+    let events = EventStream::new(watching, positions, range, permit, state);
     Ok(stream_reply(events, revision, cluster_id))
 }
 
@@ -202,6 +205,12 @@ fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
         }
         false => Ok(range),
     }
+}
+
+/// Returns whether the client is a browser's `EventSource` or the like, which can send nothing back but the last ID.
+fn is_event_source(request: &HttpRequest) -> bool {
+    let mut accepted = request.headers().get_all(ACCEPT).filter_map(|value| value.to_str().ok());
+    accepted.any(|types| types.contains(MEDIA_TYPE))
 }
 
 /// Parses `Last-Event-ID`, the last position that the client saw.

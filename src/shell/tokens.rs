@@ -36,21 +36,18 @@ pub fn save(servers: &[String], token: Option<&str>) -> Result<(), Failure> {
         let message = "cannot save the token: HOME is not set; create a token with `token new USER` and pass it in CONURE_TOKEN";
         return if token.is_none() { Ok(()) } else { Err(Failure::Extra(message.to_owned())) };
     };
-    let update = || {
+    let lock = || {
         files::make_private(&path)?;
-        // The file itself is replaced, so concurrent logins lock its directory.
-        let lock = std::fs::File::open(path.parent().unwrap_or(&path))?;
-        lock.lock()?;
-        let others = read().into_iter().filter(|(server, _)| !servers.contains(server));
-        let updated = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
-        let text: String =
-            others.chain(updated).map(|(server, token)| format!("{server} {token}\n")).collect();
-        conure_storage::storage::disk::replace_path(
-            &std::fs::canonicalize(&path)?,
-            text.as_bytes(),
-            0o600,
-        )
+        let directory = std::fs::File::open(path.parent().unwrap_or(&path))?;
+        directory.lock().map(|()| directory)
     };
-    let written: io::Result<()> = update();
-    written.map_err(|source| Failure::File { doing: "write", path, source })
+    // The file itself is replaced, so concurrent logins lock its directory.
+    let locked: io::Result<_> = lock();
+    let _lock =
+        locked.map_err(|source| Failure::File { doing: "write", path: path.clone(), source })?;
+    let others = read().into_iter().filter(|(server, _)| !servers.contains(server));
+    let updated = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
+    let text: String =
+        others.chain(updated).map(|(server, token)| format!("{server} {token}\n")).collect();
+    files::write_value(&path, text.as_bytes())
 }

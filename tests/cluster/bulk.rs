@@ -129,7 +129,8 @@ async fn failed_import_reports_line_and_can_resume() {
     );
     let refused = shell(&node, &["export", "/nowhere/file"]).await;
     assert!(
-        combined_output(&refused).contains("cannot write /nowhere/file.part"),
+        combined_output(&refused)
+            .contains("cannot write /nowhere/file: No such file or directory (os error 2)\n"),
         "{}",
         combined_output(&refused)
     );

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod eventual;
+mod forks;
 mod strict_s3;
 mod undo;
 
@@ -136,8 +137,16 @@ async fn survive_disasters(bucket: Bucket) {
     }
     damage_each_object(&bucket, key, last).await;
 
-    let unrelated = bucket.node("other", &[key]).await;
+    let mut unrelated = bucket.node("other", &[key]).await;
+    wait_until_not_ready(&unrelated, "holds a backup").await;
+    unrelated.kill();
+    let elsewhere = Bucket::directory();
+    unrelated.set_environment("CONURE_BACKUP_TO", &elsewhere.url);
+    unrelated.restart().await;
     unrelated.put_with_retries("/kv/k", "v").await;
+    unrelated.terminate().await;
+    unrelated.set_environment("CONURE_BACKUP_TO", &bucket.url);
+    unrelated.restart().await;
     wait_for_state(&unrelated, "refused").await;
     assert!(bucket.objects().await == objects);
     drop(unrelated);

@@ -156,7 +156,7 @@ async fn separate_stores_merge_and_log_conflict() {
         nodes.wait_for(id, "/health", |health| health["member_count"] == 1).await;
     }
     nodes.put(1, "apart", &json!(1)).await;
-    assert_eq!(nodes.get(2, "/kv/apart").await["status"], 404);
+    assert_eq!(nodes.get(2, "/kv/apart").await["code"], "not_ready");
 }
 
 #[tokio::test]

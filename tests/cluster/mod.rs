@@ -37,6 +37,7 @@
 //! full_disk.rs    a full disk (needs root)
 //! watch.rs        watches: kills, resumption, and a thousand watchers at once
 //! backup.rs       backup under load, check and restore; corrupt backups
+//! outcomes.rs     commands whose success must mean that all their work was done
 //! bulk.rs         export and import in the shell
 //! recover.rs      recovery from a survivor after the loss of the quorum
 //! retention.rs    history retention, and file compaction
@@ -88,6 +89,7 @@ mod metastore;
 mod modify;
 mod monitoring;
 mod original;
+mod outcomes;
 mod protections;
 mod raft_port;
 mod real_input;

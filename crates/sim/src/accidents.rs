@@ -33,7 +33,7 @@ const COPY: &str = "copy";
 pub async fn run(operator: &Operator) -> Result<(), String> {
     let accidents = Accidents { operator, clients: Clients::new(operator) };
     accidents.prepare().await?;
-    if operator.features.has(Feature::Clone) {
+    if operator.features.has(Feature::Clone) && operator.names().len() > 1 {
         accidents.clone_member().await?;
     }
     if operator.features.has(Feature::Revert) {
@@ -105,7 +105,7 @@ impl Accidents<'_> {
         }
 
         let known = self.clients.keys_at(&others);
-        let is_late = self.hide(&others, &victims);
+        let is_late = self.hide(&others, &victims).await;
         self.clients.require(if is_late { before } else { &before | &known });
         for (name, disks) in victims.iter().zip(snapshots) {
             operator.revert(name, disks);
@@ -129,13 +129,14 @@ impl Accidents<'_> {
         let (victims, others) = self.choose_victims();
         self.load(500).await;
         let known = self.clients.keys_at(&others);
-        let is_late = self.hide(&others, &victims);
+        let is_late = self.hide(&others, &victims).await;
         let has_backup = victims.iter().all(|name| operator.settings(name).has_backup);
         if !others.is_empty() || !has_backup {
             self.clients.require(known.clone());
         }
         operator.update_initial_cluster();
         victims.iter().for_each(|name| operator.wipe(name));
+        self.clients.wiped.replace(victims.clone());
         let founder = world.random.pick(&victims);
         let bootstraps = others.is_empty() || !world.random.one_in(3);
         operator.change_settings(&founder, |it| it.bootstraps = bootstraps && !it.is_learner);
@@ -181,6 +182,7 @@ impl Accidents<'_> {
         let reboot = async {
             operator.take_down(&original, world.random.one_in(2), FOREVER);
             self.pause(2_000).await;
+            operator.assume_outage();
             operator.start(&original).await;
             converge(operator, CONVERGENCE_TIMEOUT, "the restart of a cloned member").await
         };
@@ -195,12 +197,16 @@ impl Accidents<'_> {
     }
 
     /// In half of the runs, stops the machines that have the newer data, or cuts them off. Returns whether it did.
-    fn hide(&self, others: &[String], victims: &[String]) -> bool {
+    async fn hide(&self, others: &[String], victims: &[String]) -> bool {
         let (operator, random) = (self.operator, &self.operator.world.random);
         let is_late = !others.is_empty() && random.one_in(2);
+        if is_late {
+            // A node knows no more after its restart than its saved commit index says.
+            sleep(Duration::from_millis(50)).await;
+        }
         for name in others.iter().filter(|_| is_late) {
             match random.one_in(2) {
-                true => operator.take_down(name, true, FOREVER),
+                true => operator.take_down(name, false, FOREVER),
                 false => operator.isolate(name, victims),
             }
         }

@@ -412,7 +412,7 @@ impl<'a> Scenario<'a> {
     async fn join_if_outdated(&self, name: &str) {
         let (world, other) = (self.world, self.world.random.pick(&self.names));
         if let Some(replicas) = world.gateway(&other).and_then(|it| it.replica)
-            && other != name
+            && replica_state(world, &other).is_some_and(|it| other != name && !it.is_apart)
             && self
                 .findings
                 .exempts(OUTDATED_WRITES, self.loses_directories && is_outdated(world, name))

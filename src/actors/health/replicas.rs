@@ -209,7 +209,7 @@ pub(crate) fn judge(
     }
     let is_outside = own.problems.iter().any(|problem| problem.code == Code::NotAMember.as_str());
     let reason = if is_outside {
-        format!("{name} is outside its store, so its writes reach no other node.")
+        format!("{name} is outside its store, so it takes no writes.")
     } else {
         format!(
             "{} of {} in contact, and a write needs only one.",

@@ -47,12 +47,14 @@ impl Shared {
         is_forked && self.admin.ask_standing_at(&peer).await != MemberStanding::Unknown
     }
 
-    /// Looks for the original of this node for as long as the cluster has another address for it.
+    /// Looks for the original of this node for as long as the cluster has another address for it. The copy of an only member takes
+    /// nobody's place, and is a store of its own.
     pub(super) async fn watch_for_original(self, exclusion: Recipient<Exclude>) {
         let own_id = self.admin.own_id();
         let is_own = |it: &Member| it.node_id == own_id;
         while let Some(own) = self.admin.known_members().into_iter().find(is_own)
             && ![String::new(), (self.info)().raft_addr].contains(&own.raft_addr)
+            && self.admin.known_members().len() > 1
             && self.admin.context().takes_part()
             && !self.stop_if_copy(&own.raft_addr, &exclusion).await
         {

@@ -275,9 +275,13 @@ impl Shared {
     async fn yield_to(&self, Rival { contact, description, own_entry }: &Rival, own: &PeerInfo) {
         let PeerInfo { name, cluster_id, raft_addr, .. } = own;
         let joins_as = own_entry.as_ref().filter(|_| self.is_expendable());
-        let verb = if self.admin.has_bootstrapped() { "bootstrapped" } else { "has joined" };
+        let origin = if self.admin.has_bootstrapped() {
+            "this node bootstrapped cluster"
+        } else {
+            "this node has joined cluster"
+        };
         let claim = format!(
-            "this node {verb} cluster {cluster_id}, but {description}, which lists {name} at {raft_addr} as a member"
+            "{origin} {cluster_id}, but {description}, which lists {name} at {raft_addr} as a member"
         );
         let reason = match (own_entry, joins_as) {
             (None, _) => format!(

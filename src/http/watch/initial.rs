@@ -80,7 +80,7 @@ async fn open(
     let stream = |watching| {
         EventStream::new(
             watching,
-            Positions::new(origin, state),
+            Positions::new(origin, true, state),
             watch.range.clone(),
             permit,
             state,

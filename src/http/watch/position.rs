@@ -24,19 +24,19 @@ pub(crate) struct Position {
 
 /// The form of the positions of one stream.
 pub(crate) enum Positions {
-    /// Revisions alone, for a client that has several servers. It stays with one whose positions have a prefix, and sends
-    /// `X-Conure-Cluster-Id` instead.
+    /// Revisions alone, for a program that may compute with them, and sends `X-Conure-Cluster-Id` instead. A library with several
+    /// servers gets them too, because it stays with one whose positions have a prefix.
     Plain,
     OfNode(Origin),
     OfCluster(Arc<dyn Diagnostics>),
 }
 
 impl Positions {
-    /// `origin` is that of an eventually consistent node.
-    pub(crate) fn new(origin: Option<Origin>, state: &State) -> Positions {
+    /// `origin` is that of an eventually consistent node. `is_opaque` is whether the client only sends the positions back.
+    pub(crate) fn new(origin: Option<Origin>, is_opaque: bool, state: &State) -> Positions {
         match origin {
             Some(origin) => Positions::OfNode(origin),
-            None if trace::requires_member() => Positions::Plain,
+            None if !is_opaque || trace::requires_member() => Positions::Plain,
             None => Positions::OfCluster(state.gateway.diagnostics.clone()),
         }
     }

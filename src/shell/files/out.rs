@@ -12,6 +12,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -194,8 +195,11 @@ fn create_temporary(path: &Path) -> io::Result<(File, PathBuf)> {
             let _ = fs::remove_file(entry.path());
         }
     }
+    // Unlike `tempfile_in`, this keeps the temporary name out of an error.
+    let create =
+        |path: &Path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let created =
-        tempfile::Builder::new().prefix(&prefix).suffix(TEMP_SUFFIX).tempfile_in(directory)?;
+        tempfile::Builder::new().prefix(&prefix).suffix(TEMP_SUFFIX).make_in(directory, create)?;
     // Where the file system has no locks, nothing is removed either.
     let _ = created.as_file().lock();
     Ok(created.keep()?)

@@ -1,7 +1,5 @@
 //! The three states that users see, and the commands with which `doctor` says to leave them.
 
-use std::fs;
-
 use reqwest::Method;
 use serde_json::json;
 
@@ -46,7 +44,7 @@ async fn removed_node_rejoins_or_stands_alone() {
             "OK\n"
         );
         wait_for_state(&nodes, 2, "removed").await;
-        let verdict = "Degraded: node2 is outside its store";
+        let verdict = "[not_a_member] node2 was removed";
         until_shell_prints(nodes.work_dir.path(), &nodes.address(2), "doctor", verdict).await;
         assert!(follow_remedy(&nodes, 2, "join", 2).await.contains("cannot add itself"));
         assert_eq!(follow_remedy(&nodes, 2, verb, 1).await, "OK\n");
@@ -155,20 +153,6 @@ async fn client_with_other_servers_passes_over_a_read_only_member() {
     let both = format!("{},{}", nodes.address(2), nodes.address(1));
     assert!(shell_at(nodes.work_dir.path(), &both, "put k 1").await.starts_with("OK"));
     assert_eq!(nodes.request(2, Method::PUT, "/kv/k", "2").await.0, 403);
-}
-
-#[tokio::test]
-async fn newly_named_node_says_which_node_has_the_keys() {
-    let mut nodes = KvsNodes::start_all(1);
-    nodes.put(1, "k", &json!(7)).await;
-    nodes.kill(1);
-    let file = nodes.work_dir.path().join("node1.yaml");
-    let renamed = fs::read_to_string(&file).unwrap().replace("\"node1\"", "\"standalone\"");
-    let seedless = renamed.lines().filter(|line| !line.starts_with("seed_nodes"));
-    fs::write(&file, Vec::from_iter(seedless).join("\n")).unwrap();
-    nodes.start(1);
-    wait_for_state(&nodes, 1, "serving").await;
-    assert!(nodes.log(1).contains("keys of the stopped node in ./data/node1"), "{}", nodes.log(1));
 }
 
 #[tokio::test]

@@ -125,11 +125,13 @@ async fn no_empty_node_is_created_beside_the_data_that_was_meant() {
     assert_refused("nod1.yaml", "./data/node1 and ./data/node2").await;
     assert_refused("node1.yml", "but node1.yaml does").await;
     assert!(!dir.join("nod1.yaml").exists());
+    fs::write(dir.join("renamed.yaml"), "node_id: renamed").unwrap();
+    assert_refused("renamed.yaml", "set node_id to its name").await;
     fs::create_dir_all(dir.join("original/badger")).unwrap();
     fs::write(dir.join("original/badger/000001.vlog"), "").unwrap();
     fs::rename(dir.join("data/node1"), dir.join("data/restored")).unwrap();
     for (setting, cause) in [
-        ("", "stopped node in ./data/restored"),
+        ("", "and ./data/restored"),
         ("data_dir: data/restored", "is itself the directory of node node1"),
         ("data_dir: original", "BadgerDB"),
     ] {

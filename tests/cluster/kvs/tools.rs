@@ -65,12 +65,12 @@ async fn shell_joins_lists_and_removes_members() {
     assert_eq!(shell(&nodes, 1, "remove node2").await, "OK\n");
     until_doctor_says(&nodes, 2, "[not_a_member] node2 was removed").await;
     assert_eq!(nodes.get(2, "/readyz").await["code"], "not_ready");
-    nodes.put(2, "standalone", &json!(1)).await;
+    assert_eq!(nodes.request(2, Method::PUT, "/kv/apart", "1").await.0, 503);
     nodes.kill(3);
-    assert!(shell(&nodes, 1, "remove node3").await.contains("node3 has with --force"));
-    let removal_of_dead =
-        nodes.request(1, Method::POST, "/members/leave", r#"{"id":"node3"}"#).await;
-    assert_eq!(removal_of_dead.0, 204);
+    assert!(shell(&nodes, 1, "remove node3").await.contains("remove --force"));
+    for (target, status) in [("/members/leave", 409), ("/members/leave?force=true", 204)] {
+        assert_eq!(nodes.request(1, Method::POST, target, r#"{"id":"node3"}"#).await.0, status);
+    }
     assert!(shell(&nodes, 1, "remove node1").await.contains("no other node has its data"));
     assert_eq!(shell(&nodes, 1, "remove node1 --force").await, "OK\n");
 }
@@ -143,6 +143,7 @@ async fn variables_apply_unless_the_node_exists_elsewhere() {
     nodes.kill(1);
     let file = fs::read_to_string(dir.join("node1.yaml")).unwrap();
     fs::write(dir.join("node1.yaml"), file.replace("node_id", "# node_id")).unwrap();
+    fs::create_dir(dir.join("volume/other")).unwrap();
     nodes.start_with(1, &[variables[0].clone(), ("CONURE_NODE_ID", "other".into())]);
     nodes.wait_for(1, "/health", |health| health["node_id"] == "other").await;
 }

@@ -42,7 +42,8 @@ async fn event(client: &mut Client) -> (String, Value, Option<u64>) {
         // The first block of the stream and the heartbeats are not events: they only carry an ID to resume from.
         let Some(kind) = field("event: ") else { continue };
         let data = serde_json::from_str(field("data: ").unwrap()).unwrap();
-        return (kind.to_owned(), data, field("id: ").map(|id| id.parse().unwrap()));
+        let revision = |id: &str| id.rsplit('.').next().unwrap().parse().unwrap();
+        return (kind.to_owned(), data, field("id: ").map(revision));
     }
 }
 

@@ -271,7 +271,7 @@ fn closed_stdout_is_not_an_error() {
     let _ = child.stdin.take().unwrap().write_all(b"get none\nget k\nget k\n");
     let output = child.wait_with_output().unwrap();
     assert!(text(&output.stderr).starts_with("error: line 1: key none not found\n"));
-    assert_eq!(text(&output.stderr).matches("error:").count(), 1, "{output:?}");
+    assert!(text(&output.stderr).contains("line 3: the output was closed"), "{output:?}");
     assert_eq!(output.status.code(), Some(4));
 }
 
@@ -328,7 +328,7 @@ fn interrupted_backup_keeps_previous_file() {
             .with_header("X-Conure-Revision", 7)
             .with_header("X-Conure-Applied-Index", 9)
     })
-    .run(&["backup", "-"]);
+    .run(&["backup", "--raft-only", "-"]);
     assert_eq!(
         (&piped.stdout[..], text(&piped.stderr)),
         (&b"all"[..], "OK revision 7, 3 bytes in -\n")

@@ -41,3 +41,15 @@ async fn log_says_whom_the_key_port_serves() {
         "{log}"
     );
 }
+
+#[tokio::test]
+async fn node_does_not_start_empty_beside_the_files_of_rocksdb() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("data/1")).unwrap();
+    for name in ["CURRENT", "IDENTITY", "LOCK", "MANIFEST-000005", "OPTIONS-000007"] {
+        std::fs::write(dir.path().join("data/1").join(name), "").unwrap();
+    }
+    let line = format!("metastore --id 1 --cluster http://127.0.0.1:{} --port {}", port(), port());
+    let (status, output) = run(conure_db(dir.path(), &line)).await;
+    assert!(status != 0 && output.contains("data/1"), "{output}");
+}

@@ -16,7 +16,7 @@ use crate::world::join_tasks;
 /// The numbers of keys.
 pub type Keys = BTreeSet<u64>;
 
-/// The key that every node has before the first accident, so that even a stale read must find it.
+/// The key that every node has before the first accident, so that a wiped node must find it even in a stale read.
 const FIRST_KEY: u64 = 0;
 
 pub struct Clients<'a> {
@@ -24,6 +24,7 @@ pub struct Clients<'a> {
     last_key: Cell<u64>,
     required: RefCell<Keys>,
     is_checking: Cell<bool>,
+    pub wiped: RefCell<Vec<String>>,
 }
 
 fn name_of(number: u64) -> String {
@@ -33,7 +34,13 @@ fn name_of(number: u64) -> String {
 impl<'a> Clients<'a> {
     pub fn new(operator: &'a Operator) -> Clients<'a> {
         let (last_key, is_checking) = (Cell::new(FIRST_KEY), Cell::new(true));
-        Clients { operator, last_key, required: RefCell::default(), is_checking }
+        Clients {
+            operator,
+            last_key,
+            required: RefCell::default(),
+            is_checking,
+            wiped: RefCell::default(),
+        }
     }
 
     pub fn required(&self) -> Keys {
@@ -113,8 +120,12 @@ impl<'a> Clients<'a> {
     async fn read_stale(&self, node: &str) {
         let Operator { world, findings, .. } = self.operator;
         let is_required = self.is_checking.get() && self.required.borrow().contains(&FIRST_KEY);
+        let had_access_rules = world.gateway(node).is_some_and(|it| it.has_access_rules());
         if let Ok(read) = client::view(world, node, Consistency::Stale { max_stale: None }).await
             && is_required
+            && self.wiped.borrow().iter().any(|name| name == node)
+            // Until then, the client APIs withhold the result.
+            && had_access_rules
             && matches!(read.view.get(&key_of(&name_of(FIRST_KEY))), Ok(None))
         {
             findings.violation(world, format_args!("{node} serves stale reads of an empty store"));

@@ -19,6 +19,14 @@ struct Causes {
     observed_at: Option<Instant>,
 }
 
+impl Operator {
+    /// Records that any member may have been out of service for long enough to be removed as dead.
+    pub fn assume_outage(&self) {
+        let times = self.names().into_iter().map(|name| (name, Duration::from_hours(1)));
+        self.removals.0.borrow_mut().fault_times.extend(times);
+    }
+}
+
 impl Removals {
     pub fn note_request(&self, name: &str) {
         self.0.borrow_mut().requested.insert(name.to_owned());

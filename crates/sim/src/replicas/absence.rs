@@ -8,6 +8,8 @@ use super::{POLL_INTERVAL, REPAIR_TIMEOUT, SHORT_EVICTION_TIMEOUT, TOMBSTONE_GC_
 use super::{has_tombstones, is_outdated, join_request, options};
 use crate::client::{self, key_of};
 use crate::features::Choose;
+use crate::grpc::Caller;
+use crate::http::{Method, Request};
 use crate::report::Findings;
 use crate::world::World;
 
@@ -30,7 +32,11 @@ async fn stay_away_and_return(world: &World, findings: &Findings) -> Result<(), 
     let start = async |name: &str| {
         world.start_replica(name, options(name, &names, SHORT_EVICTION_TIMEOUT)).await;
     };
-    let put = async |node, key| client::put(world, node, key, b"", None).await.is_ok();
+    let put = async |node: &str, key: &str| {
+        let request = Request::new(Method::PUT, format!("/kv/{key}")).body("1");
+        let caller = Caller { authorization: String::new(), host: 1 };
+        request.send(world, node, &caller).await.is_ok_and(|reply| reply.status == 200)
+    };
     let has = |node: &str, key: &str| {
         world.state(node).is_some_and(|state| matches!(state.get(&key_of(key)), Ok(Some(_))))
     };

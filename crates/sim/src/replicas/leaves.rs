@@ -112,6 +112,9 @@ impl Phase<'_> {
             if Instant::now() > deadline {
                 return findings.lost(world, format_args!("{key} is missing after a leave"));
             }
+            for name in &self.scenario.names {
+                self.scenario.join_if_outdated(name).await;
+            }
             sleep(POLL_INTERVAL).await;
         }
         findings.checked(self.acknowledged.borrow().len() as u64);

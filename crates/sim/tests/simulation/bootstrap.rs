@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::{Consistency, RequestError};
 use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::{options, raft_addr};
@@ -12,7 +12,7 @@ use conuredb::types::{NEWEST_LEVEL, Outcome};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{NAMES, isolate, start_three_nodes};
+use super::{FIVE_NAMES, NAMES, isolate, start_customized, start_three_nodes};
 
 /// Starts a node with the initial member list that all nodes share.
 async fn start_with_member_list(world: &World, name: &str) {
@@ -233,5 +233,66 @@ fn minority_of_previous_cluster_does_not_block_a_new_one() {
         world.network.heal();
         sleep(Duration::from_secs(20)).await;
         clients::put(&world, "n1", "key", b"newer", None).await.expect("write failed");
+        let problems = world.gateway("n1").unwrap().health().await.problems;
+        assert!(problems.iter().any(|it| it.code == "old_cluster_running"), "{problems:?}");
+    });
+}
+
+#[test]
+fn lists_in_different_orders_form_one_cluster() {
+    for seed in 0..conure_harness::test_size(3, 16) {
+        World::run(seed, |world| async move {
+            for (number, name) in NAMES.into_iter().enumerate() {
+                let mut cluster = NAMES.map(raft_addr).to_vec();
+                cluster.rotate_left(number);
+                world.try_start(name, NodeOptions { cluster, ..options(name, &[]) }).await.unwrap();
+            }
+            let mut revisions = join_all(NAMES.map(|name| put_first(&world, name))).await;
+            revisions.sort();
+            assert!(revisions.is_sorted_by(|one, other| one < other), "{revisions:?}");
+            clients::wait_for_voters(&world, &NAMES, 3).await;
+        });
+    }
+}
+
+#[test]
+fn wiped_founders_serve_nothing_while_another_member_runs() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        for name in ["n1", "n2"] {
+            world.crash(name);
+            world.lose_disk(name);
+        }
+        world.start("n2", &["n1"]).await;
+        world.start("n1", &[]).await;
+        for _ in 0..20 {
+            for name in ["n1", "n2"] {
+                clients::put(&world, name, "key", b"new", None).await.unwrap_err();
+                let stale = Consistency::Stale { max_stale: None };
+                assert!(clients::view(&world, name, stale).await.is_err(), "{name}");
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    });
+}
+
+#[test]
+fn cluster_of_wiped_members_stops_when_their_old_cluster_calls() {
+    World::run(1, |world| async move {
+        start_customized(&world, &FIVE_NAMES, options).await;
+        for name in ["n1", "n2"] {
+            world.crash(name);
+            world.lose_disk(name);
+            isolate(&world, name, &FIVE_NAMES[2..]);
+        }
+        world.start("n1", &[]).await;
+        world.start("n2", &["n1"]).await;
+        clients::wait_for_voters(&world, &["n1", "n2"], 2).await;
+        put_first(&world, "n1").await;
+        put_first(&world, "n3").await;
+        world.network.heal();
+        for name in ["n1", "n2"] {
+            wait_until_not_ready(&world, name, "an operator must choose").await;
+        }
     });
 }

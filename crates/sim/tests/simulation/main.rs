@@ -15,6 +15,7 @@ mod corruption;
 mod etcd_calls;
 mod fast_failover;
 mod fence;
+mod forks;
 mod forwarding;
 mod full_disk;
 mod full_leader;

@@ -132,8 +132,13 @@ fn node_that_crashed_while_joining_does_not_take_itself_for_the_recovered_one() 
         site.start_copy("n4", "n4").await;
         put_eventually(world, "n4", "owner", b"new").await;
         // The snapshot arrives first, and has the recovered node as the only member, unless a checkpoint falls into the join.
-        sleep(Duration::from_millis(250)).await;
-        world.network.set_round_trip("n3", "n4", Duration::from_millis(50));
+        // The task that takes those also counts these bytes, so the join begins just after its turn.
+        let counted = || world.metrics("n4").unwrap().log_appended_bytes.get();
+        let before = counted();
+        while counted() == before {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.network.set_round_trip("n3", "n4", Duration::from_millis(20));
         world.lose_disk("n3");
         world.start("n3", &["n4"]).await;
         let members = || stored_members(&world.state("n3").unwrap()).unwrap();

@@ -152,3 +152,30 @@ fn records(mut bytes: &[u8]) -> impl Iterator<Item = Option<Record>> {
         Some(rest.get(..len).and_then(|record| Record::decode(record).ok()))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(index: u64, payload: &[u8]) -> Vec<u8> {
+        let data = Entry { kind: NORMAL_ENTRY, index, payload: payload.into() }.encode_to_vec();
+        let mut record = Record { kind: ENTRY, data }.encode_to_vec();
+        let word = (record.len() as u64).to_le_bytes();
+        record.resize(record.len().next_multiple_of(8), 0);
+        [&word[..], &record].concat()
+    }
+
+    #[test]
+    fn only_complete_requests_after_the_applied_entry_count() {
+        let directory = tempfile::tempdir().unwrap();
+        let count = |applied| count_requests_after(directory.path(), applied).unwrap();
+        assert_eq!(count(0), None);
+        let torn = &record(6, b"put")[..12];
+        let first = [record(1, b"put"), record(2, b"put"), record(3, b"put"), record(4, b"put")];
+        fs::write(directory.path().join(FIRST_FILE), first.concat()).unwrap();
+        // A new leader has replaced the fourth entry with its blank one.
+        let second = [&record(4, b""), &record(5, b"put"), torn].concat();
+        fs::write(directory.path().join("0000000000000001-0000000000000005.wal"), second).unwrap();
+        assert_eq!([1, 3, 5].map(count), [Some(3), Some(1), Some(0)]);
+    }
+}

@@ -138,6 +138,9 @@ impl Generator<'_> {
         match self.below(12) {
             0 | 1 => Operation::Raise { level: self.max_level.min(self.model.level + 1) },
             2 => Operation::Compact { revision },
+            3 if self.model.level >= 14 && self.below(4) == 0 => {
+                Operation::RecordFork { unix_ms: 1 }
+            }
             3 if self.model.level >= 13 && self.below(3) == 0 => {
                 Operation::DecideRecovery { is_successor: self.below(2) == 0 }
             }

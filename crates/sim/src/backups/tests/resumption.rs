@@ -27,8 +27,9 @@ fn with_large_store(retention: Duration, body: impl AsyncFnOnce(&Run)) {
         run.options.settings.verify_bytes_per_second = PART_BYTES;
         run.options.settings.retention = retention;
         run.options.settings.snapshot_interval = Duration::from_secs(30);
-        run.bucket.state().is_down = true;
         run.start_all().await.unwrap();
+        run.bucket.state().is_down = true;
+        run.bucket.state().objects.clear();
         for number in 0..PARTS * PART_BYTES / 8_192 {
             let words = (0..1_024).flat_map(|_| run.world.random.next_u64().to_le_bytes());
             let (key, value) = (format!("k{number}"), Vec::from_iter(words));

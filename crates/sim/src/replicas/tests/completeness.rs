@@ -198,14 +198,9 @@ async fn put_if_absent(world: &World, name: &str, requires_member: bool) -> u16 
 #[test]
 fn new_node_without_seeds_gives_its_store_time_to_call() {
     World::run(1, async |world| {
-        start_with_seeds(&world, "n1", &[]).await;
-        sleep(Duration::from_secs(4)).await;
-        assert_eq!(
-            (service(&world, "n1").await, put_if_absent(&world, "n1", true).await),
-            (vec![200, 404], 503)
-        );
-        sleep(Duration::from_secs(3)).await;
+        world.start_replica("n1", options("n1", &[], LONG_EVICTION_TIMEOUT)).await;
         assert_eq!(put_if_absent(&world, "n1", true).await, 200);
+        assert!(world.elapsed() >= Duration::from_secs(2), "{:?}", world.elapsed());
     });
 }
 

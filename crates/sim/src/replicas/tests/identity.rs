@@ -109,7 +109,12 @@ fn leave_request_does_not_evict_another_member_at_the_address() {
         world.crash("n3");
         world.addresses.assign("n2", ips[2]);
         let left = replicas(&world, "n1").leave.send(Leave { name: Some("n3".into()) }).await;
-        assert_eq!(left.expect("the node is not running"), Ok(()));
+        assert!(left.unwrap().is_err(), "n3 has not handed over its writes");
+        let removal = RemoveFormerMember("n3".into());
+        assert_eq!(
+            replicas(&world, "n1").remove_former_member.send(removal).await.unwrap(),
+            Ok(())
+        );
         assert_one_store(&world, &["n1", "n2"]).await;
     });
 }

@@ -1,0 +1,111 @@
+//! Machines that go back to disk snapshots, or are cloned.
+
+use std::time::Duration;
+
+use conure_node::actors::messages::Consistency;
+use conure_simulation::client::{self as clients, key_of, wait_for};
+use conure_simulation::environment::raft_addr;
+use conure_simulation::world::World;
+use conure_storage::storage::disk::MemDisk;
+use conuredb::api::health::Verdict;
+use tokio::time::sleep;
+
+use super::{NAMES, put_eventually, start_three_nodes};
+
+const REVERTED: [&str; 2] = ["n1", "n2"];
+
+/// Takes snapshots of two members, restarts all, and writes the key `newer`. Returns the snapshots.
+async fn snapshot_and_write(world: &World) -> [Vec<MemDisk>; 2] {
+    start_three_nodes(world).await;
+    NAMES.iter().for_each(|name| world.kill(name));
+    let snapshots = REVERTED.map(|name| world.snapshot_disks(name));
+    for name in REVERTED {
+        world.start(name, &[]).await;
+    }
+    put_eventually(world, "n1", "newer", b"v").await;
+    world.start("n3", &[]).await;
+    let read = async |world: &World| clients::get(world, "n3", "newer").await.ok()?;
+    wait_for(world, "the write at n3", read).await;
+    sleep(Duration::from_secs(1)).await;
+    snapshots
+}
+
+async fn revert(world: &World, snapshots: [Vec<MemDisk>; 2]) {
+    REVERTED.iter().for_each(|name| world.kill(name));
+    for (name, disks) in REVERTED.into_iter().zip(snapshots) {
+        world.revert_disks(name, disks);
+        world.start(name, &[]).await;
+    }
+}
+
+#[test]
+fn member_with_another_history_stops_and_keeps_its_files() {
+    // With further restarts, the others have moved on to a later term, and with further writes they would send a snapshot.
+    for (seed, restarts, writes) in [(1, 0, 1), (2, 0, 100), (3, 2, 1), (4, 3, 100)] {
+        World::run(seed, |world| async move {
+            let snapshots = snapshot_and_write(&world).await;
+            world.kill("n3");
+            revert(&world, snapshots).await;
+            for number in 0..writes.max(restarts) {
+                put_eventually(&world, "n1", "other", b"v").await;
+                for name in REVERTED.into_iter().filter(|_| number < restarts) {
+                    world.kill(name);
+                    world.start(name, &[]).await;
+                }
+            }
+            for _ in 0..2 {
+                world.start("n3", &[]).await;
+                wait_for(&world, "n3 to stop", async |world| {
+                    let error = clients::get(world, "n3", "newer").await.unwrap_err();
+                    error.to_string().contains("another history").then_some(())
+                })
+                .await;
+                let stale = clients::view(&world, "n3", Consistency::Stale { max_stale: None });
+                assert!(stale.await.is_err());
+                put_eventually(&world, "n1", "later", b"v").await;
+                for name in NAMES {
+                    let health = world.gateway(name).unwrap().health().await;
+                    let is_named = health.problems.iter().any(|it| it.code == "history_diverged");
+                    assert!(health.verdict != Verdict::Healthy && is_named, "{name}: {health:?}");
+                }
+                world.kill("n3");
+            }
+            world.start("n3", &[]).await;
+            clients::remove(&world, "n1", "n3").await.unwrap();
+            clients::join(&world, "n1", "n3").await.unwrap_err();
+            assert!(world.state("n3").unwrap().get(&key_of("newer")).unwrap().is_some());
+        });
+    }
+}
+
+#[test]
+fn reverted_majority_elects_the_running_member_that_is_ahead() {
+    for seed in 0..conure_harness::test_size(3, 20) {
+        World::run(seed, |world| async move {
+            let snapshots = snapshot_and_write(&world).await;
+            assert!(!world.is_leader("n3"));
+            revert(&world, snapshots).await;
+            for name in NAMES {
+                let read = async |world: &World| clients::get(world, name, "newer").await.ok();
+                assert!(wait_for(&world, "a read", read).await.is_some(), "seed {seed}, {name}");
+            }
+        });
+    }
+}
+
+#[test]
+fn refused_clone_stays_out_while_its_original_restarts() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        world.set_up("copy", MemDisk::new());
+        world.revert_disks("copy", world.snapshot_disks("n3"));
+        world.start_as("copy", "n3", &["n1"]).await;
+        sleep(Duration::from_secs(3)).await;
+        world.kill("n3");
+        sleep(Duration::from_secs(20)).await;
+        let members = clients::members(&world, "n1").await.unwrap();
+        assert!(members.iter().any(|it| it.raft_addr == raft_addr("n3")), "{members:?}");
+        world.start("n3", &["n1"]).await;
+        clients::wait_for_voters(&world, &NAMES, 3).await;
+    });
+}
