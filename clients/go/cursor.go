@@ -67,6 +67,7 @@ func (c *cursor) connect(ctx context.Context) error {
 	} else if time.Now().After(c.deadline) {
 		return unavailable(c.call.server.url + ": the watch sent no data; does a proxy buffer it?")
 	}
+	c.call.header.Set("Accept", "text/event-stream")
 	if err := c.client.send(withDeadline(ctx, c.deadline), c.call); err != nil {
 		return err
 	}
@@ -81,7 +82,7 @@ func (c *cursor) disconnect(ctx context.Context) {
 	c.call.cancel(nil)
 	c.call.response.Body.Close()
 	// The position of a KVS node names that node, and is valid only there.
-	if ctx.Err() == nil && !strings.Contains(c.lastID, ".") {
+	if ctx.Err() == nil && (!strings.Contains(c.lastID, ".") || c.call.header.Get(clusterID) != "") {
 		c.client.leave(c.call.server)
 	}
 	if time.Since(c.opened) > time.Second {

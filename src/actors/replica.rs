@@ -155,7 +155,12 @@ pub struct ReplicaEnvironment {
     pub listen_time: Duration,
     /// Whether the node is empty and has a backup location that is not known to be empty too.
     pub may_have_backup: watch::Receiver<bool>,
+    pub follows_cluster: bool,
 }
+
+/// The empty file with which a restore or a recovery marks the eventual store of a new Raft cluster. The store would otherwise go on
+/// replicating with the members of the old one.
+pub const DETACH_FILE: &str = "detach";
 
 /// The actor that replicates an eventually consistent store between its members.
 pub struct ReplicaActor {
@@ -178,6 +183,8 @@ struct Core {
     joined_ms: Cell<u64>,
     /// The ID of the Raft cluster whose members are added to this store automatically, if any.
     raft_cluster_id: Cell<Option<u128>>,
+    /// Whether this node follows a Raft cluster, and has not called its members yet.
+    awaits_cluster: Cell<bool>,
     started: Instant,
     started_ms: u64,
 }
@@ -199,6 +206,7 @@ impl ReplicaActor {
     pub fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
         let started_ms = env.clock.unix_ms();
         let core = Core {
+            awaits_cluster: Cell::new(env.follows_cluster),
             options,
             env,
             peers: RefCell::default(),
@@ -249,6 +257,7 @@ impl Core {
         // After a crash, the state is that of the last checkpoint. This no-op step completes once the log has been
         // replayed.
         self.commit_with_retry(|| Step::Members(Members::default())).await;
+        self.detach_if_marked().await;
         let (stored, node_state) = loop {
             let state = self.env.reader.snapshot();
             match state.replica().and_then(|replica| Ok((replica, state.node_state()?))) {

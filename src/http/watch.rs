@@ -207,7 +207,7 @@ fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
     }
 }
 
-/// Returns whether the client is a browser's `EventSource` or the like, which can send nothing back but the last ID.
+/// Returns whether the client is a browser's `EventSource` or a library, which send an ID back as it is.
 fn is_event_source(request: &HttpRequest) -> bool {
     let mut accepted = request.headers().get_all(ACCEPT).filter_map(|value| value.to_str().ok());
     accepted.any(|types| types.contains(MEDIA_TYPE))

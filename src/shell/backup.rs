@@ -50,6 +50,8 @@ impl Session {
             })?;
             text += &format!(", and the eventual store in {}", second.file);
             document["eventual"] = json!({ "revision": second.revision, "bytes": second.len_bytes, "file": second.file.to_string() });
+        } else if !self.client.is_eventual() {
+            move_leftover_aside(&file)?;
         }
         self.print_summary(&file, || text, || document)
     }
@@ -99,6 +101,19 @@ impl Session {
             result => result.map(|()| Saved { file, revision: backup.revision, len_bytes }),
         }
     }
+}
+
+/// Renames the second file of an earlier run, which a restore would take for a part of this backup.
+#[allow(clippy::disallowed_methods, reason = "the shell's user names the file")]
+fn move_leftover_aside(file: &FileArg) -> Result<(), Failure> {
+    let Some(path) = file_beside(file).ok().filter(|path| path.exists()) else { return Ok(()) };
+    let aside = path.with_added_extension("old");
+    super::print::note(&format!(
+        "{} is from an earlier backup, and becomes {}",
+        path.display(),
+        aside.display()
+    ));
+    std::fs::rename(&path, aside).map_err(|source| Failure::File { doing: "rename", path, source })
 }
 
 /// Returns the file for the eventual store.

@@ -13,7 +13,8 @@ use crate::harness::process::{Node, conuresh};
 async fn backup_and_restore_include_the_eventual_store() {
     let (node, scratch) = (Node::start("node1", &["--eventual"]).await, Scratch::new());
     node.put_with_retries("/kv/a", "strong").await;
-    node.put_with_retries("/eventual/kv/b", "eventual").await;
+    node.get_until(200, "/eventual/readyz").await;
+    assert_eq!(node.put("/eventual/kv/b", "eventual").await.status, 200);
     let (file, directory) = (scratch.path("backup"), scratch.path("restored"));
     assert_exit(outcome(conuresh(&node, &["backup", "-"])).await, 1, "--raft-only");
     assert_exit(outcome(conuresh(&node, &["backup", &file])).await, 0, "backup.eventual");
@@ -22,6 +23,15 @@ async fn backup_and_restore_include_the_eventual_store() {
     let restored = Node::start_at("node1", &["--eventual"], directory.as_ref()).await;
     assert_eq!(restored.get_until(200, "/kv/a").await.text(), "strong");
     assert_eq!(restored.get_until(200, "/eventual/kv/b").await.text(), "eventual");
+    let store_of =
+        async |node: &Node| node.get("/eventual/status").await.json()["cluster_id"].clone();
+    assert_ne!(store_of(&restored).await, store_of(&node).await, "a rehearsal must not replicate");
+    assert_exit(
+        outcome(conuresh(&node, &["backup", "--raft-only", &file])).await,
+        0,
+        "eventual.old",
+    );
+    assert!(!tool(&["verify-backup", &file]).await.1.contains("eventual"));
 }
 
 #[tokio::test]
@@ -94,4 +104,11 @@ async fn browser_that_resumes_a_watch_in_a_recreated_store_is_told() {
         node.put_with_retries(&format!("/kv/{key}"), "v").await;
     }
     assert_eq!(position_in_browser(&node, &last).await, Err(410));
+}
+
+#[tokio::test]
+async fn eventual_store_serves_nothing_before_its_node_has_a_cluster() {
+    let node = Node::start("node1", &["--eventual", "--join"]).await;
+    assert_eq!(node.get("/eventual/kv/key").await.status, 503);
+    assert_eq!(node.put("/eventual/kv/key", "v").await.status, 503);
 }

@@ -133,13 +133,13 @@ async fn etcd_directory_is_imported_unless_in_use() {
     assert!(status == 2 && output.contains("is in use by etcd"), "{output}");
     // Closing the file would not release the lock while a child that another test has forked shares it.
     database.unlock().unwrap();
-    let (status, output) =
-        run(&temp_dir, &["restore", "--data-dir=etcd", "--from-etcd=etcd"]).await;
-    assert!(status == 2 && output.contains("etcd is an etcd data directory"), "{output}");
     let (status, output) = restore(&temp_dir, "etcd").await;
     assert!(status == 2 && output.contains("may lack the last writes"), "{output}");
     fs::create_dir(temp_dir.path().join("etcd/member/wal")).unwrap();
     write_file(&temp_dir, "etcd/member/wal/0000000000000000-0000000000000000.wal", &[]);
+    let (status, output) =
+        run(&temp_dir, &["restore", "--data-dir=etcd", "--from-etcd=etcd"]).await;
+    assert!(status == 2 && output.contains("etcd is an etcd data directory"), "{output}");
     let (status, output) = restore(&temp_dir, "etcd").await;
     assert!(
         status == 0 && output.contains("84 keys") && output.contains("no checksum"),

@@ -145,6 +145,7 @@ export class Mirror {
       this.#transport,
     ];
     const headers = {
+      Accept: "text/event-stream",
       ...(replica.position && { "Last-Event-ID": replica.position }),
       ...(known && { [CLUSTER_ID]: known }),
     };
@@ -169,7 +170,7 @@ export class Mirror {
       if (block.id) this.#waiters.forEach((wake) => wake());
     }
     // The position of a KVS node names that node, and is valid only there.
-    if (!signal.aborted && !replica.position.includes(".")) transport.leave(reply.server);
+    if (!signal.aborted && (this.#clusterId || !replica.position.includes("."))) transport.leave(reply.server);
   }
 }
 

@@ -86,7 +86,11 @@ async function* follow(
   // A watch resumes at the start of a revision, so the events that were delivered since `lastId` arrive again.
   let [lastId, clusterId, delivered, failures] = ["", "", 0, 0];
   for (let { deadline } = transport; ;) {
-    const headers = { ...(lastId && { "Last-Event-ID": lastId }), ...(clusterId && { [CLUSTER_ID]: clusterId }) };
+    const headers = {
+      Accept: "text/event-stream",
+      ...(lastId && { "Last-Event-ID": lastId }),
+      ...(clusterId && { [CLUSTER_ID]: clusterId }),
+    };
     const reply = await transport.send({ target: cursor.target, signal, deadline, isStream: true, headers });
     clusterId = reply.response.headers.get(CLUSTER_ID) ?? clusterId;
     const opened = now();
@@ -111,7 +115,7 @@ async function* follow(
     }
     transport.throwIfEnded(signal);
     // The position of a KVS node names that node, and is valid only there.
-    if (!lastId.includes(".")) transport.leave(reply.server);
+    if (clusterId || !lastId.includes(".")) transport.leave(reply.server);
     failures = now() - opened < 1000 ? failures + 1 : 0;
     const pauseMs = backoffMs(failures);
     if (isLive) deadline = now() + pauseMs + timeoutMs;

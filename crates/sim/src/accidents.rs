@@ -103,6 +103,13 @@ impl Accidents<'_> {
             operator.start_all().await;
             self.load(1_000).await;
         }
+        if operator.actual_voters().len() >= 3 && world.random.one_in(4) {
+            findings.record_coverage("member_replaced_before_revert");
+            operator.expect_removals();
+            operator.replace(&world.random.pick(&operator.names())).await;
+            converge(operator, CONVERGENCE_TIMEOUT, "a replacement").await?;
+            self.load(500).await;
+        }
 
         let known = self.clients.keys_at(&others);
         let is_late = self.hide(&others, &victims).await;
@@ -182,7 +189,7 @@ impl Accidents<'_> {
         let reboot = async {
             operator.take_down(&original, world.random.one_in(2), FOREVER);
             self.pause(2_000).await;
-            operator.assume_outage();
+            operator.expect_removals();
             operator.start(&original).await;
             converge(operator, CONVERGENCE_TIMEOUT, "the restart of a cloned member").await
         };

@@ -320,7 +320,7 @@ impl World {
         };
         start.replication = replica.map(|options| {
             let transport = Arc::new(SimTransport::new(name, self, self.gateways.clone()));
-            Replication { options, transport, start_timeout: None }
+            Replication { options, transport, start_timeout: None, follows_cluster: false }
         });
         let actors = LocalSet::new();
         let node = actors.run_until(Node::start_with(options, env, start)).await?;

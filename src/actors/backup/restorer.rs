@@ -261,7 +261,7 @@ impl Restorer {
         if !self.restores_if_empty {
             let reason = format!(
                 "{location} holds a backup, and `backup.restore_if_empty` is off. If this node has lost its disk, turn that on, or \
-                 run `conure-db restore`. For a new store, choose another `backup_to`, or move that backup away"
+                 stop it, empty its data directory and run `conure-db restore`. For a new store, choose another `backup_to`, or move that backup away"
             );
             return Err(RequestError::NotReady { reason });
         }

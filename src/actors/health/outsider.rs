@@ -10,6 +10,7 @@ use super::history;
 use super::problems::{Problems, Writes};
 use crate::actors::messages::Member;
 use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::not_ready::Cause;
 use crate::actors::raft::members::probe::probe;
 use crate::actors::raft::report::Report;
 use crate::actors::raft::survey::{self, has_lost_its_data};
@@ -22,11 +23,18 @@ const JOIN_REMEDY: &str =
 const FIRST_START_REMEDY: &str = "The first start of a cluster needs all its nodes: start them with the same `cluster` list, and check \
     the network. If the cluster exists already, name its members in this node's `cluster` or `seeds`.";
 
+const BACKUP_REMEDY: &str =
+    "Check `backup_to`, and see BACKUP.md for the restore of a lost cluster.";
+
 pub(crate) async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth {
     let mut problems = Problems::default();
     let writes = judge_old_cluster(admin, &mut problems).await.unwrap_or_else(|| {
         let reason = report.not_ready.first().map_or("it is joining", String::as_str);
-        let remedy = if admin.has_cluster() { JOIN_REMEDY } else { FIRST_START_REMEDY };
+        let remedy = match admin.has_cluster() {
+            true => JOIN_REMEDY,
+            false if admin.context().not_ready.has(Cause::Restore) => BACKUP_REMEDY,
+            false => FIRST_START_REMEDY,
+        };
         problems.of(name)(
             Code::NotAMember,
             Warning,

@@ -173,6 +173,12 @@ impl Problems {
                 Otherwise recover from an intact member, or restore a backup.";
             add(Code::Corruption, Warning, format!("{name} has corrupt data"), remedy);
         }
+        if report.is_eventual_store_apart {
+            let detail =
+                format!("The eventual store on {name} refuses requests until an operator decides");
+            let remedy = "`conuresh --eventual doctor` there has the remedy. Add --eventual to its commands.";
+            add(Code::NotAMember, Warning, detail, remedy);
+        }
         if report.is_eventual_store_corrupt {
             let detail = format!("The eventual store on {name} has corrupt data");
             add(Code::Corruption, Warning, detail, "`conuresh --eventual doctor` has the remedy.");

@@ -46,7 +46,11 @@ pub(crate) fn report(name: &str, storage: &Report, local: &LocalReplica) -> Repl
     } else if let Some(restriction) = restriction {
         let code = if matches!(
             state,
-            NodeState::Left | NodeState::Unlinked | NodeState::Unrestored | NodeState::Outdated
+            NodeState::Left
+                | NodeState::Unlinked
+                | NodeState::Unrestored
+                | NodeState::Unplaced
+                | NodeState::Outdated
         ) {
             Code::NotAMember
         } else {
@@ -107,8 +111,9 @@ fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
         NodeState::Unlinked => format!(
             "If it has lost its disk, give it `seed_nodes` and restart it, or run {join}. If it is meant to be a new store, run {standalone}."
         ),
+        NodeState::Unplaced => "Run `conuresh doctor` without --eventual.".to_owned(),
         NodeState::Unrestored => format!(
-            "Check `backup_to`. If the node has lost its disk, restore it, or run {join}. If it is meant to be a new store, run {standalone}."
+            "Check `backup_to`. If the node has lost its disk, stop it, empty its directory and restore it, or run {join}. If it is meant to be a new store, run {standalone}."
         ),
         NodeState::Outdated => format!(
             "Its log names some of those keys. To copy its writes, although that may bring deleted keys back, run {join}. To give \

@@ -60,9 +60,10 @@ impl Shared {
         let first_start = &context.first_start;
         let deadline = Instant::now() + first_start.listen_time + POLL_TIMEOUT;
         loop {
-            let left_to_listen = first_start.listen_time.saturating_sub(self.admin.uptime());
+            let has_listened = || first_start.left_to_listen().is_zero();
+            let had_listened = has_listened();
             let (results, has_cluster) = (self.probe_all().await, self.admin.has_cluster());
-            let intent = intent_of(&self.targets, &results, left_to_listen.is_zero());
+            let intent = intent_of(&self.targets, &results, had_listened && has_listened());
             *first_start.intent.lock() = intent;
             let step = next_step(&self.targets, self.admin.own_id(), intent, &results);
             let is_imminent = matches!(step, Step::Listen(_)) && Instant::now() < deadline;
@@ -95,7 +96,7 @@ impl Shared {
             if !is_imminent && intent.has_listened {
                 return Vec::new();
             }
-            let left_to_listen = first_start.listen_time.saturating_sub(self.admin.uptime());
+            let left_to_listen = first_start.left_to_listen();
             sleep(if intent.has_listened {
                 POLL_INTERVAL
             } else {
@@ -143,6 +144,12 @@ impl Shared {
         }
         let address = context.recovery.foreign_caller.load_full()?.raft_addr.clone();
         let found = probe(context.peers.dialer(), &address, |id| id.is_some()).await;
+        if found.answer().is_ok_and(|node| !node.info.cluster_id.is_some()) {
+            // It has lost its data too, but another member may still call.
+            context.recovery.foreign_caller.store(None);
+            context.first_start.listen_again();
+            return None;
+        }
         let result = match found.answer().map(|node| node.lineage.as_ref()) {
             Ok(Some(lineage)) => {
                 lineage.members.iter().find(|it| it.name == own.name)?;

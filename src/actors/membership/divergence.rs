@@ -2,13 +2,14 @@
 //!
 //! * Its history has [forked](crate::actors::raft::history) from that of a peer whose leader has a quorum. Without such a leader, both
 //!   sides only refuse each other's messages, because neither is known to be the one that serves.
+//!   Both sides have a quorum only if one has forgotten a change of the members, so the other goes on unless it has no leader.
 //! * It is a copy: the address that its cluster has for it leads to a running node with the same incarnation.
 
 use std::time::Duration;
 
 use actix::Recipient;
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use crate::actors::messages::Member;
@@ -19,6 +20,9 @@ use crate::storage::identity::Standing;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The election timeouts without a leader after which a node gives up a history with newer members.
+const ELECTIONS_BEFORE_YIELDING: u32 = 5;
+
 impl Shared {
     pub(super) async fn watch_for_fork(self, exclusion: Recipient<Exclude>) {
         let context = self.admin.context();
@@ -28,7 +32,12 @@ impl Shared {
                 // The others report this node as long as it runs, even if it is no member of their history.
                 context.compare_histories(&self.admin.known_members()).await;
             } else if forked.is_empty() {
-                context.histories.findings.fork_seen.notified().await;
+                let is_seen =
+                    timeout(CHECK_INTERVAL, context.histories.findings.fork_seen.notified());
+                // No leader shows a fork to this node then, although the others may have one.
+                if is_seen.await.is_err() && context.takes_part() && self.has_lacked_leader_for(1) {
+                    context.compare_histories(&self.admin.known_members()).await;
+                }
                 continue;
             }
             let checks = forked.into_iter().map(|peer| self.serves_other_history(peer));
@@ -39,12 +48,21 @@ impl Shared {
         }
     }
 
-    /// Returns whether a peer still has another history, and follows a leader that a quorum confirms.
+    fn has_lacked_leader_for(&self, elections: u32) -> bool {
+        let timeout = self.admin.context().timing.election_timeout_max;
+        self.admin.time_since_leader_contact() >= timeout * elections
+    }
+
+    /// Returns whether a peer still has another history, which takes precedence, and follows a leader that a quorum confirms.
     async fn serves_other_history(&self, peer: PeerName) -> bool {
         let context = self.admin.context();
-        let is_forked = matches!(context.compare_history(peer.clone()).await, Ok(Relation::Forked))
+        let Some(comparison) = context.compare_history(peer.clone()).await else { return false };
+        let is_forked = comparison.relation == Relation::Forked
             || context.histories.findings.fork_with(peer.node_id) == Some(Evidence::Entries);
-        is_forked && self.admin.ask_standing_at(&peer).await != MemberStanding::Unknown
+        is_forked
+            && (!comparison.has_older_members
+                || self.has_lacked_leader_for(ELECTIONS_BEFORE_YIELDING))
+            && self.admin.ask_standing_at(&peer).await != MemberStanding::Unknown
     }
 
     /// Looks for the original of this node for as long as the cluster has another address for it. The copy of an only member takes

@@ -92,7 +92,11 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
             }
         }
     }
-    if has_moved && shared.targets.is_empty() {
+    if has_moved
+        && shared.targets.is_empty()
+        && shared.needs_to_contact_seeds()
+        && shared.admin.known_members().len() > 1
+    {
         let remedy = "no other member is reachable at its recorded address. If all addresses have changed, start each \
             node with --cluster set to the current Raft addresses of all nodes, or with --seeds set to their \
             HTTP addresses";

@@ -27,6 +27,8 @@ pub struct Replication {
     pub transport: Arc<dyn ReplicaTransport>,
     /// The longest that the start waits until the node accepts writes, or knows that it must fetch the data of its seeds first.
     pub start_timeout: Option<Duration>,
+    /// Whether the node runs alongside a Raft node, and is told the members of that cluster.
+    pub follows_cluster: bool,
 }
 
 impl Startup {
@@ -37,7 +39,8 @@ impl Startup {
         context: &Context,
         gateway: &mut Gateway,
     ) -> Option<Addr<ReplicaActor>> {
-        let Replication { options, transport, start_timeout } = self.start.replication.take()?;
+        let Replication { options, transport, start_timeout, follows_cluster } =
+            self.start.replication.take()?;
         let (replica, mailbox) = new_mailbox::<ReplicaActor>();
         let local = Arc::new(LocalReplica {
             name: options.name.clone(),
@@ -58,6 +61,7 @@ impl Startup {
             relay_handler: context.relay_handler.clone(),
             disk: context.space.disk.clone(),
             listen_time: self.start.listen_time,
+            follows_cluster,
             may_have_backup: self.search_backup(context),
         };
         start_with_mailbox(&self.options.threads, &mut self.arbiters, c"replica", mailbox, || {
@@ -100,11 +104,14 @@ impl Startup {
             let archive =
                 Archive { location: backup.location.clone(), keys: protection.keys.clone() };
             let cluster_id = context.identity.borrow().cluster_id;
+            let reader = context.reader.clone();
             actix::spawn(async move {
-                // The uploader logs why a location cannot be read.
-                while !result.is_closed() {
-                    if let Ok(revision) = archive.revision_of_other_cluster(cluster_id).await {
-                        result.send_replace(revision.is_some_and(|revision| revision > 1));
+                // The uploader logs why a location cannot be read. An operator may move a backup away.
+                while !result.is_closed() && reader.snapshot().is_unwritten() {
+                    if let Ok(None | Some(..=1)) =
+                        archive.revision_of_other_cluster(cluster_id).await
+                    {
+                        result.send_replace(false);
                         return;
                     }
                     sleep(BACKUP_RETRY_DELAY).await;
@@ -119,6 +126,9 @@ impl Node {
     /// Includes the backup and any corruption of an eventually consistent store in the health of this node's cluster.
     pub fn report_on_eventual_store(&self, store: &Node) {
         *self.context.eventual_store.lock() = Arc::downgrade(&store.context);
+        if let Some(replicas) = store.gateway().replica {
+            *self.context.eventual_replica.lock() = Arc::downgrade(&replicas.local);
+        }
     }
 }
 

@@ -259,6 +259,7 @@ impl Startup {
             fatal_cause: self.fatal_cause.clone(),
             relay_handler: Arc::default(),
             eventual_store: Default::default(),
+            eventual_replica: Default::default(),
         });
         self.spawner.spawn(waiting_reads.serve(context.clone()));
         context

@@ -43,6 +43,7 @@ use super::types::{Metrics, PeerNode, Raft, Vote, has_one_voter, members};
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::drain::Drain;
 use crate::actors::messages::relay::HandlerSlot;
+use crate::actors::messages::replica::LocalReplica;
 use crate::actors::messages::{Members, RequestError, WriteQueue};
 use crate::actors::next_tick_after;
 use crate::actors::peer::handshake::PeerInfo;
@@ -115,6 +116,7 @@ pub struct Context {
     pub relay_handler: HandlerSlot,
     /// The node of the eventually consistent store that runs alongside this one, and starts after it.
     pub eventual_store: Mutex<Weak<Context>>,
+    pub eventual_replica: Mutex<Weak<LocalReplica>>,
 }
 
 impl Context {
@@ -339,7 +341,7 @@ pub const DAMAGED: &str = "this node's data is corrupt: it does not participate 
 
 /// The error text of a node whose history has forked from that of its cluster.
 pub const DIVERGED: &str = "this node has another history than its cluster, because members were started from older disk snapshots \
-    or from copies; it serves nothing and keeps its files. `conuresh doctor` says how to keep either history";
+    or from copies; it serves nothing and keeps its files. `conuresh doctor` on another member says how to keep either history";
 
 /// Returns the reason why a node with this status does not participate in Raft, if any.
 fn non_participation_reason(standing: Standing) -> Option<&'static str> {

@@ -30,7 +30,8 @@ pub(crate) use self::summary::Relation;
 use super::context::Context;
 use super::format::encode_entry;
 use super::members::admin::peer_node;
-use super::replication::peers::{PeerError, ask};
+use super::members::probe::{Probe, probe};
+use super::replication::peers::ask;
 use super::rpc::{Request, Response};
 use super::types::{Entry, log_id};
 use crate::actors::messages::{Member, RequestError};
@@ -50,12 +51,20 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The generation of a store and the term of its last entry, which together determine its terms.
 type AppliedTerm = (u64, Option<u64>);
 
+/// The result of asking a peer for its history.
+pub(crate) struct Comparison {
+    pub relation: Relation,
+    /// Whether the peer's last change of the members is earlier in its log than this node's.
+    pub has_older_members: bool,
+}
+
 /// This node's history, and what it has found out about those of its peers.
 pub struct Histories {
     reader: KvReader,
     log: Arc<ArcSwapOption<Log>>,
-    /// The last leadership whose log is known to continue this node's.
-    accepted: Mutex<Option<TermStart>>,
+    /// The last leadership whose log is known to continue this node's, and the last term of this node's log then. A later one may be
+    /// this node's own.
+    accepted: Mutex<Option<(TermStart, u64)>>,
     /// The end of this node's history when it was last elected.
     as_leader: Mutex<Option<History>>,
     /// The terms of the store, as they were last read.
@@ -103,7 +112,10 @@ impl Histories {
         leader: impl FnOnce() -> PeerName,
         theirs: &History,
     ) -> io::Result<Relation> {
-        let is_accepted = theirs.newest().is_some() && *self.accepted.lock() == theirs.newest();
+        let last_term = || Some(self.log.load().as_ref()?.state().last?.term);
+        let is_accepted = self.accepted.lock().is_some_and(|(leadership, term)| {
+            Some(leadership) == theirs.newest() && last_term() <= Some(term)
+        });
         if is_accepted || planted(PlantedBug::LeadershipIdIgnored) {
             return Ok(Relation::Compatible);
         }
@@ -120,7 +132,8 @@ impl Histories {
             Relation::Forked => self.findings.note_fork(peer, Evidence::Terms),
             Relation::Compatible => {
                 if theirs.has_all_commits_of(own) {
-                    *self.accepted.lock() = theirs.newest();
+                    let term = own.newest().map_or(0, |start| start.id.term);
+                    *self.accepted.lock() = theirs.newest().map(|leadership| (leadership, term));
                 }
                 self.findings.note_compatible(peer, theirs.committed);
             }
@@ -169,35 +182,36 @@ impl Context {
         Ok(Response::History(own))
     }
 
-    /// Compares this node's history with those of the members that respond.
+    /// Compares this node's history with those of the nodes at the members' addresses. They may have been replaced by incarnations
+    /// that this history does not know.
     pub(crate) async fn compare_histories(&self, members: &[Member]) {
+        let cluster_id = self.identity.borrow().cluster_id;
         let is_other = |it: &&Member| it.node_id != self.own_id() && it.reservation().is_none();
         let compare = async |member: &Member| {
             let address = self.peers.address(member.node_id, &peer_node(member, false));
-            let peer = PeerName { node_id: member.node_id, name: member.name.clone(), address };
-            self.compare_history(peer).await
+            if self.level() >= since::LEADERSHIP_IDS
+                && let Probe::Answered(node) = probe(self.peers.dialer(), &address, |_| false).await
+                && node.info.cluster_id == cluster_id
+                && node.info.node_id != self.own_id()
+            {
+                let _ = self.compare_history(PeerName { address, ..(&node.info).into() }).await;
+            }
         };
         join_all(members.iter().filter(is_other).map(compare)).await;
     }
 
-    /// Compares this node's history with that of a peer. Both record the result.
-    pub(crate) async fn compare_history(&self, peer: PeerName) -> Result<Relation, RequestError> {
-        if self.level() < since::LEADERSHIP_IDS {
-            return Ok(Relation::Unknown);
-        }
-        let (own_id, own) = (self.own_id(), self.histories.own().map_err(unreadable)?);
+    /// Compares this node's history with that of a peer. Both record the result. Returns `None` if there is none.
+    pub(crate) async fn compare_history(&self, peer: PeerName) -> Option<Comparison> {
+        let (own_id, own) = (self.own_id(), self.histories.own().ok()?);
         let purpose = Purpose::Member { expect: peer.node_id };
         let link = Link::open(self.peers.dialer().clone(), &peer.address, purpose);
-        let error = match ask(&link, &Request::CompareHistory(own.clone()), TIMEOUT).await {
-            Ok(Response::History(theirs)) if self.own_id() == own_id => {
-                return Ok(self.histories.record(peer, &own, &theirs));
-            }
-            Ok(_) => PeerError::Mismatch,
-            Err(error) => error,
-        };
-        let reason =
-            format!("failed to compare this node's log with that of {}: {error}", peer.name);
-        Err(RequestError::NotReady { reason })
+        match ask(&link, &Request::CompareHistory(own.clone()), TIMEOUT).await {
+            Ok(Response::History(theirs)) if self.own_id() == own_id => Some(Comparison {
+                relation: self.histories.record(peer, &own, &theirs),
+                has_older_members: theirs.membership < own.membership,
+            }),
+            _ => None,
+        }
     }
 
     /// Returns a member that has committed entries which this node lacks, as of their last comparison.

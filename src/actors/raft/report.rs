@@ -13,6 +13,7 @@ use super::members::admin::{Admin, Peer};
 use super::read::wait_applied;
 use super::voters::Voters;
 use crate::actors::messages::diagnostics::{Backlog, StorageState};
+use crate::actors::messages::replica::NodeState;
 use crate::api::health::RunningTask;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::storage::identity::Standing;
@@ -77,6 +78,8 @@ pub struct Report {
     /// The state of the backup of the eventually consistent store that runs alongside it.
     pub eventual_backup: Option<BackupStatus>,
     pub is_eventual_store_corrupt: bool,
+    /// Whether that store serves nothing until an operator decides.
+    pub is_eventual_store_apart: bool,
     pub key_id: Option<String>,
     /// The time left by its own clock. Negative once a certificate has expired.
     pub certificate_seconds: Option<i64>,
@@ -206,6 +209,9 @@ impl Context {
             standby_backup: backup.filter(|it| matches!(it.state, BackupState::Standby)),
             key_id: self.backup.key_id.clone(),
             eventual_backup: eventual.as_ref().and_then(|it| it.backup.status.lock().clone()),
+            is_eventual_store_apart: self.eventual_replica.lock().upgrade().is_some_and(|it| {
+                matches!(it.state(), NodeState::Unrestored | NodeState::Outdated)
+            }),
             is_eventual_store_corrupt: eventual.is_some_and(|it| it.is_damaged()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             is_open_despite_password: self.not_ready.backlog() == Backlog::Nothing

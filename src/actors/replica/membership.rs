@@ -143,6 +143,11 @@ impl Core {
         });
         let failures = Vec::from_iter(join_all(additions).await.into_iter().flatten());
         self.publish_join_failures(failures, true).await;
+        if self.awaits_cluster.take()
+            && let Ok((_, replica)) = self.state()
+        {
+            self.publish_state(&replica);
+        }
     }
 
     /// Returns the destination of a current member.

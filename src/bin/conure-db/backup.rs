@@ -287,6 +287,7 @@ fn restore_eventual_store(
     let (disk, node) = (open_target(&directory, keys)?, new_node(&args.node_id)?);
     restore(&disk, StoreOptions::default(), &node, input, NO_PREDECESSORS)
         .map_err(|error| failed(&error))?;
+    crate::eventual::detach(&*disk).map_err(|error| failed(&error))?;
     Ok(writeln!(
         out,
         "restored  the eventual store from {}; the node needs --eventual to serve it",

@@ -16,8 +16,8 @@ use conure_node::actors::messages::{Gateway, Members};
 use conure_node::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
 use conure_node::actors::peer::handshake::Secret;
 use conure_node::actors::peer::net::NoNetwork;
-use conure_node::actors::replica::ReplicaOptions;
 use conure_node::actors::replica::transport::ReplicaTransport;
+use conure_node::actors::replica::{DETACH_FILE, ReplicaOptions};
 use conure_storage::storage::disk::Disk;
 use conure_storage::storage::store::StoreOptions;
 use conuredb::frontend::Frontend;
@@ -96,7 +96,12 @@ impl EventualSettings {
             Some(transport) => transport,
             None => Arc::new(HttpTransport::new(sync_path, tls, protections)?),
         };
-        Ok(Replication { options, transport, start_timeout: Some(START_TIMEOUT) })
+        Ok(Replication {
+            options,
+            transport,
+            start_timeout: Some(START_TIMEOUT),
+            follows_cluster: false,
+        })
     }
 }
 
@@ -149,8 +154,8 @@ impl CompanionStore {
         let mut settings = EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
         settings.replica.address = replica_address(&config.http_advertise());
         let mut start = start_options(config, protection);
-        start.replication =
-            Some(settings.into_replication(config, "/eventual/members/sync", tls, None)?);
+        let replication = settings.into_replication(config, "/eventual/members/sync", tls, None)?;
+        start.replication = Some(Replication { follows_cluster: true, ..replication });
         let directory = env.disk.locate("");
         let node = Node::start_with(options, env, start)
             .await
@@ -176,6 +181,12 @@ impl CompanionStore {
         self.node.close().await;
         self.consensus.stop();
     }
+}
+
+/// Keeps the restored or recovered eventual store on this disk from replicating with the members of its old cluster.
+pub fn detach(disk: &dyn Disk) -> std::io::Result<()> {
+    disk.open(DETACH_FILE)?.sync_data()?;
+    disk.sync_dir()
 }
 
 /// Formats an address as replicas refer to each other: `host:port`, or an HTTPS URL.

@@ -98,8 +98,9 @@ pub fn run(args: &Args) -> ExitCode {
         if let Some(eventual) = eventual {
             let _claim = NewDirectory::create(&into, &node).map_err(Failure::cannot_open)?;
             let path = args.into.join(EVENTUAL_DIR);
-            let recovered = eventual.recover(&open_target(&path, &keys)?, &new_node(&node.name)?);
-            recovered.map_err(Failure::cannot_open)?;
+            let disk = open_target(&path, &keys)?;
+            eventual.recover(&disk, &new_node(&node.name)?).map_err(Failure::cannot_open)?;
+            crate::eventual::detach(&*disk).map_err(Failure::cannot_open)?;
             writeln!(
                 out,
                 "recovered the eventual store into {}; start the node with --eventual",

@@ -9,8 +9,11 @@ use actix_web::HttpRequest;
 
 use super::position::{Position, Positions};
 use super::stream::EventStream;
-use super::{cluster_id, ended_stream, is_in_local_history, parse_range, stream_reply};
+use super::{
+    cluster_id, ended_stream, is_event_source, is_in_local_history, parse_range, stream_reply,
+};
 use crate::frontend::eventual::{self, Claim};
+use crate::frontend::trace;
 use crate::http::admission::Permit;
 use crate::http::error::{HandlerResult, Problem};
 use crate::http::protocol::target::Params;
@@ -77,10 +80,12 @@ async fn open(
         _ => None,
     };
     let origin = origins.map(|origins| origins.present);
+    // A library of release 0.8 stays with a server whose positions have a prefix, even if it has others.
+    let is_opaque = is_event_source(request) || !trace::requires_member();
     let stream = |watching| {
         EventStream::new(
             watching,
-            Positions::new(origin, true, state),
+            Positions::new(origin, is_opaque, state),
             watch.range.clone(),
             permit,
             state,

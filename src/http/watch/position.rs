@@ -8,7 +8,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::frontend::trace;
 use crate::http::State;
 use crate::types::Revision;
 use conure_node::actors::messages::diagnostics::Diagnostics;
@@ -24,8 +23,7 @@ pub(crate) struct Position {
 
 /// The form of the positions of one stream.
 pub(crate) enum Positions {
-    /// Revisions alone, for a program that may compute with them, and sends `X-Conure-Cluster-Id` instead. A library with several
-    /// servers gets them too, because it stays with one whose positions have a prefix.
+    /// Revisions alone, for a program that may compute with them, and sends `X-Conure-Cluster-Id` instead.
     Plain,
     OfNode(Origin),
     OfCluster(Arc<dyn Diagnostics>),
@@ -36,7 +34,7 @@ impl Positions {
     pub(crate) fn new(origin: Option<Origin>, is_opaque: bool, state: &State) -> Positions {
         match origin {
             Some(origin) => Positions::OfNode(origin),
-            None if !is_opaque || trace::requires_member() => Positions::Plain,
+            None if !is_opaque => Positions::Plain,
             None => Positions::OfCluster(state.gateway.diagnostics.clone()),
         }
     }

@@ -42,7 +42,7 @@ class Cursor:
         return bool(self._last_id)
 
     def call(self) -> Call:
-        resumed = {"Last-Event-ID": self._last_id, _CLUSTER_ID: self._cluster_id}
+        resumed = {"Accept": "text/event-stream", "Last-Event-ID": self._last_id, _CLUSTER_ID: self._cluster_id}
         headers = {name: value for name, value in resumed.items() if value}
         return Call("GET", self._target, None, headers, lane=None, is_stream=True, idle_timeout=_IDLE_TIMEOUT)
 
@@ -74,7 +74,7 @@ class Cursor:
         if scope.time_left <= 0:
             raise self._server.unreachable("the watch sent no data; does a proxy buffer it?", "no")
         # The position of a KVS node names that node, and is valid only there.
-        if "." not in self._last_id:
+        if self._cluster_id or "." not in self._last_id:
             cluster.leave(self._server)
         return min(backoff(self._failures), max(0, scope.time_left / 2))
 

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::HeaderName;
+use reqwest::header::{ACCEPT, HeaderName};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -34,8 +34,7 @@ pub struct Cursor {
     client: Client,
     watch: Watch,
     connection: Option<Connection>,
-    /// The last event id, exactly as the server sent it. From a node of an eventually consistent (KVS) store, it also
-    /// identifies the node that the revision belongs to.
+    /// The last event id, exactly as the server sent it. It also identifies the history, or the KVS node, that the revision belongs to.
     last_id: String,
     /// The number of events delivered since `position`. All belong to one revision.
     delivered: usize,
@@ -242,7 +241,7 @@ impl Cursor {
 
     /// Connects in the background. Until a watch has a start position, the client's writes wait for it.
     pub fn start_connecting(&mut self) {
-        let mut call = Call::get(self.target());
+        let mut call = Call::get(self.target()).header(ACCEPT, "text/event-stream");
         let resumed =
             [(LAST_EVENT_ID, self.last_id.clone()), (CLUSTER_ID, self.cluster_id.clone())];
         call.headers.extend(resumed.into_iter().filter(|(_, value)| !value.is_empty()));

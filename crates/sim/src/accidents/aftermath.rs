@@ -50,7 +50,7 @@ pub async fn check_and_repair(
         (_, true) => "accident_forked_history",
         _ => "accident_survived",
     });
-    operator.assume_outage();
+    operator.expect_removals();
     match answers.keys().next() {
         Some(serving) => replace_stopped_nodes(operator, serving).await,
         None => recover(operator, clients).await?,

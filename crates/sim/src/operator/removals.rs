@@ -20,10 +20,9 @@ struct Causes {
 }
 
 impl Operator {
-    /// Records that any member may have been out of service for long enough to be removed as dead.
-    pub fn assume_outage(&self) {
-        let times = self.names().into_iter().map(|name| (name, Duration::from_hours(1)));
-        self.removals.0.borrow_mut().fault_times.extend(times);
+    /// Records that any member may have been removed: as dead while it had stopped, or in a history that it has forgotten.
+    pub fn expect_removals(&self) {
+        self.names().iter().for_each(|name| self.removals.note_request(name));
     }
 }
 

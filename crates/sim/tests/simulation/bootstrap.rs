@@ -296,3 +296,22 @@ fn cluster_of_wiped_members_stops_when_their_old_cluster_calls() {
         }
     });
 }
+
+#[test]
+fn members_that_are_wiped_in_turn_bootstrap_after_the_last() {
+    World::run(1, |world| async move {
+        for name in NAMES {
+            start_with_member_list(&world, name).await;
+        }
+        clients::wait_for_voters(&world, &NAMES, 3).await;
+        for names in [&NAMES[..2], &NAMES[2..]] {
+            names.iter().for_each(|name| world.kill(name));
+            for name in names {
+                world.lose_disk(name);
+                start_with_member_list(&world, name).await;
+            }
+            sleep(Duration::from_secs(5)).await;
+        }
+        assert_eq!(put_first(&world, "n1").await, 2);
+    });
+}

@@ -109,3 +109,47 @@ fn refused_clone_stays_out_while_its_original_restarts() {
         clients::wait_for_voters(&world, &NAMES, 3).await;
     });
 }
+
+#[test]
+fn founder_that_goes_back_to_its_time_alone_stops() {
+    for seed in 0..conure_harness::test_size(8, 60) {
+        World::run(seed, |world| async move {
+            world.start("n1", &[]).await;
+            put_eventually(&world, "n1", "older", b"v").await;
+            let snapshot = world.snapshot_disks("n1");
+            world.start("n2", &["n1"]).await;
+            world.start("n3", &["n1"]).await;
+            clients::wait_for_voters(&world, &NAMES, 3).await;
+            put_eventually(&world, "n1", "newer", b"v").await;
+            world.kill("n1");
+            sleep(Duration::from_millis(seed % 4 * 300)).await;
+            world.revert_disks("n1", snapshot);
+            world.start("n1", &[]).await;
+            sleep(Duration::from_secs(15)).await;
+            for name in NAMES {
+                let read = clients::get(&world, name, "newer").await;
+                let has_stopped = name == "n1" && read.is_err();
+                assert!(
+                    has_stopped || matches!(read, Ok(Some(_))),
+                    "seed {seed}, {name}: {read:?}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn member_that_was_replaced_after_the_snapshots_prevents_the_fork() {
+    World::run(1, |world| async move {
+        let snapshots = snapshot_and_write(&world).await;
+        world.kill("n3");
+        world.lose_disk("n3");
+        world.start("n3", &["n1"]).await;
+        let read = async |world: &World| clients::get(world, "n3", "newer").await.ok()?;
+        wait_for(&world, "the write at n3", read).await;
+        clients::wait_for_voters(&world, &NAMES, 3).await;
+        revert(&world, snapshots).await;
+        let read = async |world: &World| clients::get(world, "n1", "newer").await.ok();
+        assert!(wait_for(&world, "a read", read).await.is_some());
+    });
+}

@@ -66,6 +66,11 @@ impl Restriction {
                 cause: "is empty, but its backup location has data, or cannot be read",
                 ..APART
             },
+            NodeState::Unplaced => &Restriction {
+                status: "unlinked",
+                cause: "is empty, and is not in a Raft cluster yet",
+                ..APART
+            },
             NodeState::Outdated => &Restriction {
                 status: "outdated",
                 cause: "has returned with writes that no other member has, to keys that the others may have deleted since",

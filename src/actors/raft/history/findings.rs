@@ -101,13 +101,15 @@ impl Findings {
         forked.map(|(peer, _)| peer.clone()).collect()
     }
 
-    /// Returns the name of a peer that has committed entries after `last`. A candidate whose log ends there can win only if a
+    /// Returns the name of the peer that has the most committed entries after `last`. A candidate whose log ends there can win only if a
     /// majority has lost them.
     pub(crate) fn member_ahead_of(&self, last: Option<LogId>) -> Option<String> {
-        self.peers.lock().values().find_map(|(peer, finding)| match finding {
-            Finding::Compatible { committed } if *committed > last => Some(peer.name.clone()),
+        let peers = self.peers.lock();
+        let ahead = peers.values().filter_map(|(peer, finding)| match finding {
+            Finding::Compatible { committed } if *committed > last => Some((committed, &peer.name)),
             _ => None,
-        })
+        });
+        ahead.max().map(|(_, name)| name.clone())
     }
 
     pub(super) fn forget(&self) {

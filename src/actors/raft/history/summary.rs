@@ -26,6 +26,8 @@ pub struct History {
     pub committed: Option<LogId>,
     /// The term of the node's vote. No later leader has told it what is committed.
     pub term: u64,
+    /// The index of the last applied membership.
+    pub membership: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +63,7 @@ impl History {
             is_partial: false,
             committed,
             term: term_of(&log.state()).unwrap_or(0),
+            membership: state.membership().map_err(io::Error::other)?.map_or(0, |(id, _)| id.index),
         })
     }
 
@@ -156,6 +159,7 @@ mod tests {
             is_partial: false,
             committed: Some(LogId { term, index }),
             term: terms.last().map_or(term, |(term, ..)| *term),
+            membership: 0,
         }
     }
 

@@ -136,7 +136,8 @@ pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 async fn wait_while_original_runs(context: &Context, members: &[Member]) {
     let (own_id, address) = (context.own_id(), (context.peers.dialer().info)().raft_addr);
     let moved = members.iter().find(|it| it.node_id == own_id && it.raft_addr != address);
-    while let Some(own) = moved.filter(|it| !it.raft_addr.is_empty() && context.takes_part())
+    while let Some(own) =
+        moved.filter(|it| !it.raft_addr.is_empty() && members.len() > 1 && context.takes_part())
         && context.is_running_at(own_id, &own.raft_addr).await
     {
         sleep(CHECK_INTERVAL).await;

@@ -27,6 +27,7 @@ pub(crate) struct Intent {
 
 pub(crate) struct FirstStart {
     pub listen_time: Duration,
+    listens_until: Mutex<Instant>,
     pub intent: Mutex<Intent>,
     /// The time until which requests wait for a cluster instead of failing.
     decided_by: Mutex<Instant>,
@@ -35,7 +36,16 @@ pub(crate) struct FirstStart {
 impl FirstStart {
     pub(crate) fn new(listen_time: Duration) -> FirstStart {
         let decided_by = Mutex::new(Instant::now() + listen_time + STEP_TIMEOUT);
-        FirstStart { listen_time, intent: Mutex::default(), decided_by }
+        let listens_until = Mutex::new(Instant::now() + listen_time);
+        FirstStart { listen_time, listens_until, intent: Mutex::default(), decided_by }
+    }
+
+    pub(crate) fn left_to_listen(&self) -> Duration {
+        self.listens_until.lock().saturating_duration_since(Instant::now())
+    }
+
+    pub(crate) fn listen_again(&self) {
+        *self.listens_until.lock() = Instant::now() + self.listen_time;
     }
 
     /// Records whether the node expects to have a cluster in a moment.

@@ -23,7 +23,7 @@ use crate::actors::raft::history::Relation;
 use crate::actors::raft::rpc::MemberStanding;
 use crate::actors::raft::serve::Invitation;
 use crate::storage::identity::{Identity, Standing};
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, NodeId, since};
 
 /// The time that an invitation waits for this node's log to be fully applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,9 +70,19 @@ impl Shared {
             }
             return Ok(identity.node_id);
         }
+        let uncompared = || RequestError::NotReady {
+            reason: format!("failed to compare this node's log with that of {}", inviter.name),
+        };
         if same_cluster
             && !self.context.is_damaged()
-            && self.context.compare_history((&inviter).into()).await? == Relation::Forked
+            && self.context.level() >= since::LEADERSHIP_IDS
+            && self
+                .context
+                .compare_history((&inviter).into())
+                .await
+                .ok_or_else(uncompared)?
+                .relation
+                == Relation::Forked
         {
             self.exclude(Standing::Diverged).await;
             return Err(self.divergence_error());

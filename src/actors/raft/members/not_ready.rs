@@ -55,6 +55,10 @@ impl NotReadyReason {
         reasons.values().find(|(id, _)| *id == current_cluster).map(|(_, reason)| reason.clone())
     }
 
+    pub(crate) fn has(&self, cause: Cause) -> bool {
+        self.reasons.load().contains_key(&cause)
+    }
+
     /// Sets the reason of one cause. Returns whether it changed.
     pub fn refuse(&self, cause: Cause, cluster_id: ClusterId, reason: String) -> bool {
         self.replace(cause, Some((cluster_id, reason)))

@@ -73,7 +73,13 @@ fn offer() -> snapshot::SnapshotOffer {
 fn history() -> History {
     let start = |term, leadership| TermStart { id: LogId { term, index: 100 * term }, leadership };
     let terms = vec![start(2, None), start(3, Some(LeadershipId(300)))];
-    History { terms, is_partial: true, committed: Some(LogId { term: 3, index: 300 }), term: 4 }
+    History {
+        terms,
+        is_partial: true,
+        committed: Some(LogId { term: 3, index: 300 }),
+        term: 4,
+        membership: 5,
+    }
 }
 
 fn requests() -> Vec<(&'static str, Request)> {

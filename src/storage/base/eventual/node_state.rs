@@ -34,4 +34,6 @@ pub enum NodeState {
     Outdated,
     /// The node has no data, but its backup location has, or cannot be read. It is not stored either.
     Unrestored,
+    /// The node has no data, and follows a Raft node that is in no cluster yet. It is not stored either.
+    Unplaced,
 }

@@ -199,6 +199,7 @@ async fn put_if_absent(world: &World, name: &str, requires_member: bool) -> u16 
 fn new_node_without_seeds_gives_its_store_time_to_call() {
     World::run(1, async |world| {
         world.start_replica("n1", options("n1", &[], LONG_EVICTION_TIMEOUT)).await;
+        sleep(Duration::from_millis(500)).await;
         assert_eq!(put_if_absent(&world, "n1", true).await, 200);
         assert!(world.elapsed() >= Duration::from_secs(2), "{:?}", world.elapsed());
     });
