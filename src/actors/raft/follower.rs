@@ -45,7 +45,10 @@ impl Follower<'_> {
         request: LeaderRequest,
     ) -> Result<Response, RequestError> {
         let histories = &self.context.histories;
-        match histories.compare_with_leader(|| leader.into(), history).map_err(unreadable)? {
+        match histories
+            .compare_with_leader(self.id, || leader.into(), history)
+            .map_err(unreadable)?
+        {
             Relation::Compatible => {}
             Relation::Forked => return Ok(Response::Forked),
             Relation::Unknown => return Ok(Response::HistoryNeeded),

@@ -31,6 +31,7 @@ use super::context::Context;
 use super::format::encode_entry;
 use super::members::admin::peer_node;
 use super::members::probe::{Probe, probe};
+use super::read::quorum::vote_of;
 use super::replication::peers::ask;
 use super::rpc::{Request, Response};
 use super::types::{Entry, log_id};
@@ -43,7 +44,7 @@ use crate::storage::kv::KvReader;
 use crate::storage::kv::terms::{TermStart, Terms};
 use crate::storage::log::{Log, LogEntry};
 use crate::sync::Mutex;
-use crate::types::{Revision, since};
+use crate::types::{NodeId, Revision, since};
 
 /// The timeout of a comparison, which is that of the other queries at a start.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,8 +63,7 @@ pub(crate) struct Comparison {
 pub struct Histories {
     reader: KvReader,
     log: Arc<ArcSwapOption<Log>>,
-    /// The last leadership whose log is known to continue this node's, and the last term of this node's log then. A later one may be
-    /// this node's own.
+    /// The last leadership whose log is known to continue this node's, and the term up to which that is known.
     accepted: Mutex<Option<(TermStart, u64)>>,
     /// The end of this node's history when it was last elected.
     as_leader: Mutex<Option<History>>,
@@ -109,17 +109,28 @@ impl Histories {
     /// Compares the history that a leader has sent with a request, unless its leadership is accepted already.
     pub(super) fn compare_with_leader(
         &self,
+        own_id: NodeId,
         leader: impl FnOnce() -> PeerName,
         theirs: &History,
     ) -> io::Result<Relation> {
-        let last_term = || Some(self.log.load().as_ref()?.state().last?.term);
-        let is_accepted = self.accepted.lock().is_some_and(|(leadership, term)| {
-            Some(leadership) == theirs.newest() && last_term() <= Some(term)
-        });
-        if is_accepted || planted(PlantedBug::LeadershipIdIgnored) {
+        if self.is_accepted(own_id, theirs) || planted(PlantedBug::LeadershipIdIgnored) {
             return Ok(Relation::Compatible);
         }
         Ok(self.record(leader(), &self.own()?, theirs))
+    }
+
+    fn is_accepted(&self, own_id: NodeId, theirs: &History) -> bool {
+        let (mut accepted, log) = (self.accepted.lock(), self.log.load());
+        let (Some((leadership, term)), Some(log)) = (accepted.as_mut(), log.as_ref()) else {
+            return false;
+        };
+        let state = log.state();
+        let last_term = state.last.map_or(0, |id| id.term);
+        // A later term has come from that leader, unless this node has elected itself since, as an only voter can.
+        if last_term > *term && vote_of(&state).is_some_and(|it| it.leader_id.voted_for != own_id) {
+            *term = last_term;
+        }
+        Some(*leadership) == theirs.newest() && last_term <= *term
     }
 
     /// Compares two histories, and records the result.
@@ -132,7 +143,8 @@ impl Histories {
             Relation::Forked => self.findings.note_fork(peer, Evidence::Terms),
             Relation::Compatible => {
                 if theirs.has_all_commits_of(own) {
-                    let term = own.newest().map_or(0, |start| start.id.term);
+                    let term =
+                        own.newest().map(|it| it.id).max(own.committed).map_or(0, |id| id.term);
                     *self.accepted.lock() = theirs.newest().map(|leadership| (leadership, term));
                 }
                 self.findings.note_compatible(peer, theirs.committed);

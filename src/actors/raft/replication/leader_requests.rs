@@ -21,6 +21,11 @@ impl PeerClient {
         let mut response = send().await?;
         if matches!(response, Response::HistoryNeeded) {
             Box::pin(self.compare_history(lane, timeout)).await?;
+            // Later appends of the pipeline have overtaken this one, and their conflicts must not follow its success.
+            if matches!(request, Request::FromLeader(_, LeaderRequest::Append(_))) {
+                let reason = "the member had to compare its history first".into();
+                return Err(PeerError::Failed(RequestError::NotReady { reason }));
+            }
             response = Box::pin(send()).await?;
         }
         if matches!(response, Response::Forked) {
