@@ -38,7 +38,7 @@ exemptions! {
     AMBIGUOUS_TIME = "exempt_ambiguous_time", "design/backup.md#times";
     /// A deadline was converted with an earlier measurement of the wall clocks.
     EARLIER_CLOCK_OFFSET = "exempt_earlier_clock_offset", "API.md#key-expiry-ttl";
-    /// A write is refused for lack of space after a disk was filled.
+    /// A write is refused for lack of space after a disk was filled, or a node cannot record its removal.
     FULL_DISK = "exempt_full_disk", "OPERATIONS.md#full-disks-and-corruption";
     /// A write is refused for lack of space, and a member has a quota.
     QUOTA = "exempt_quota", "OPERATIONS.md#size-quota";

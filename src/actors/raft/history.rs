@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::findings::{Evidence, Findings, PeerName};
 pub(super) use self::opening::Openings;
@@ -40,6 +41,7 @@ use crate::actors::peer::handshake::Purpose;
 use crate::actors::peer::link::Link;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
+use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::KvReader;
 use crate::storage::kv::terms::{TermStart, Terms};
 use crate::storage::log::{Log, LogEntry};
@@ -48,6 +50,8 @@ use crate::types::{NodeId, Revision, since};
 
 /// The timeout of a comparison, which is that of the other queries at a start.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The generation of a store and the term of its last entry, which together determine its terms.
 type AppliedTerm = (u64, Option<u64>);
@@ -183,13 +187,43 @@ impl Histories {
 }
 
 impl Context {
+    /// Returns this node's history, unless a part of its files is lost or being replaced. Without its vote, it would seem to have forked.
+    fn own_history(&self) -> io::Result<History> {
+        let incarnation = || {
+            let Identity { node_id, standing, .. } = *self.identity.borrow();
+            (!matches!(standing, Standing::Damaged | Standing::Resetting)).then_some(node_id)
+        };
+        let (before, history) = (incarnation(), self.histories.own());
+        match before.is_some() && before == incarnation() {
+            true => history,
+            false => Err(io::Error::other("its data is being replaced")),
+        }
+    }
+
+    /// Waits until a follower has accepted this leader's history. One with another history could otherwise take a read index for an
+    /// index of its own log.
+    pub(super) async fn wait_until_followed_by(&self, peer: NodeId) -> Result<(), RequestError> {
+        let deadline = Instant::now() + self.timing.election_timeout_max;
+        while !self.histories.findings.is_follower(peer)
+            && self.level() >= since::LEADERSHIP_IDS
+            && self.raft().is_ok_and(|raft| self.leads(&raft))
+        {
+            if Instant::now() >= deadline {
+                let reason = "this node has not accepted the leader's log yet".into();
+                return Err(RequestError::NotReady { reason });
+            }
+            sleep(FOLLOWER_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Handles [`Request::CompareHistory`].
     pub(super) fn answer_comparison(
         &self,
         peer: PeerName,
         theirs: &History,
     ) -> Result<Response, RequestError> {
-        let own = self.histories.own().map_err(unreadable)?;
+        let own = self.own_history().map_err(unreadable)?;
         self.histories.record(peer, &own, theirs);
         Ok(Response::History(own))
     }
@@ -214,7 +248,7 @@ impl Context {
 
     /// Compares this node's history with that of a peer. Both record the result. Returns `None` if there is none.
     pub(crate) async fn compare_history(&self, peer: PeerName) -> Option<Comparison> {
-        let (own_id, own) = (self.own_id(), self.histories.own().ok()?);
+        let (own_id, own) = (self.own_id(), self.own_history().ok()?);
         let purpose = Purpose::Member { expect: peer.node_id };
         let link = Link::open(self.peers.dialer().clone(), &peer.address, purpose);
         match ask(&link, &Request::CompareHistory(own.clone()), TIMEOUT).await {

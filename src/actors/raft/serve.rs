@@ -112,6 +112,12 @@ impl PeerService {
         if purpose != Purpose::Introduction {
             callers::check(&self.context, info, &request)?;
         }
+        if matches!(
+            request,
+            Request::ReadIndex { .. } | Request::ReadIndexInTerm { .. } | Request::CheckIn { .. }
+        ) {
+            self.context.wait_until_followed_by(info.node_id).await?;
+        }
         match request {
             Request::Append(rpc) => self.follower()?.append(rpc).await,
             Request::Heartbeat(rpc) => self.follower()?.heartbeat(rpc).await,

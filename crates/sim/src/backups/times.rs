@@ -29,11 +29,14 @@ pub async fn check_random_time(
     let (world, newest) = (&operator.world, reference.model().revision());
     let at_ms = reference.applied_ms(world.random.below(newest + 1)) + world.random.below(1_000);
     let time_ms = START_UNIX_MS as u64 + at_ms;
-    let check = |first: Revision, last: Revision| {
+    let check = |source: &str, first: Revision, last: Revision| {
         let is_wrong = reference.earliest_ms(first) > at_ms + CLOCK_TOLERANCE_MS
             || reference.applied_ms(last + 1) < at_ms.saturating_sub(CLOCK_TOLERANCE_MS);
         if is_wrong {
-            Err(format!("the time {at_ms} ms gave the revisions {first} to {last}"))
+            let steps = world.state(leader).map(|it| (it.clock_steps(), it.clock_ahead_ms()));
+            Err(format!(
+                "{source} gave the revisions {first} to {last} for the time {at_ms} ms; the clock had {steps:?}"
+            ))
         } else {
             Ok(())
         }
@@ -41,7 +44,7 @@ pub async fn check_random_time(
     if let Some(Ok((Some(first), last))) =
         world.state(leader).map(|it| it.revisions_at(time_ms, &KeyRange::default()))
     {
-        check(first, last)?;
+        check("the history", first, last)?;
     }
     // A new leader's log clock lags by the delay of its last clock query, which is recorded like a step of the clocks.
     let steps = world.state(leader).and_then(|it| it.clock_steps().ok()).unwrap_or_default();
@@ -49,7 +52,7 @@ pub async fn check_random_time(
         |step: &ClockStep| (step.from_ms..step.from_ms + MAX_CLOCK_LAG_MS).contains(&step.to_ms);
     let has_lagged = !steps.is_empty() && steps.iter().all(is_lag);
     let error = match restores.attempt(Target::Time(time_ms), None).await? {
-        Ok(restored) => return check(restored, restored),
+        Ok(restored) => return check("the backup", restored, restored),
         Err(error) => error,
     };
     let revision_at =

@@ -14,7 +14,7 @@ use tokio::time::{Duration, Instant, sleep};
 use super::convergence::POLL_INTERVAL;
 use super::{MachineState, Operator, RESTART_DELAY};
 use crate::coverage::Condition;
-use crate::exemptions::{LOST_IDENTITY, SUPERSEDED};
+use crate::exemptions::{FULL_DISK, LOST_IDENTITY, SUPERSEDED};
 
 /// The time that a node may keep running without its data directory. The node checks for the directory every second,
 /// and this allows for two failed checks.
@@ -97,7 +97,12 @@ impl Operator {
                 self.replace(&name).await;
                 continue;
             }
-            if !is_corrupted && (!has_disk_errors || reports_corruption(reason)) {
+            // A node that cannot record its removal stops.
+            let is_full = self.with_machine(&name, |machine| machine.is_full);
+            let lacks_space = self
+                .findings
+                .exempts(FULL_DISK, is_full && reason.contains("identity.new: no space"));
+            if !is_corrupted && !lacks_space && (!has_disk_errors || reports_corruption(reason)) {
                 let message = format!("{name} failed, and no injected fault explains it: {reason}");
                 self.findings.violation(&self.world, message);
             }

@@ -10,7 +10,7 @@ use conure_storage::storage::disk::MemDisk;
 use conuredb::api::health::Verdict;
 use tokio::time::sleep;
 
-use super::{NAMES, put_eventually, start_three_nodes};
+use super::{NAMES, isolate, put_eventually, start_three_nodes};
 
 const REVERTED: [&str; 2] = ["n1", "n2"];
 
@@ -152,4 +152,23 @@ fn member_that_was_replaced_after_the_snapshots_prevents_the_fork() {
         let read = async |world: &World| clients::get(world, "n1", "newer").await.ok();
         assert!(wait_for(&world, "a read", read).await.is_some());
     });
+}
+
+/// The new leader's first entry has the index of the last entry that the third member has applied.
+#[test]
+fn member_with_another_history_gets_no_read_index() {
+    for seed in 0..conure_harness::test_size(6, 30) {
+        World::run(seed, |world| async move {
+            start_three_nodes(&world).await;
+            put_eventually(&world, "n1", "older", b"v").await;
+            let snapshots = REVERTED.map(|name| world.snapshot_disks(name));
+            put_eventually(&world, "n1", "newer", b"v").await;
+            assert!(clients::get(&world, "n3", "newer").await.unwrap().is_some());
+            isolate(&world, "n3", &NAMES);
+            revert(&world, snapshots).await;
+            clients::leader(&world, &REVERTED).await;
+            world.network.heal();
+            assert!(clients::get(&world, "n3", "newer").await.is_err(), "seed {seed}");
+        });
+    }
 }

@@ -1,6 +1,6 @@
 //! The results of a node's comparisons with its peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -59,6 +59,8 @@ impl Finding {
 #[derive(Default)]
 pub(crate) struct Findings {
     peers: Mutex<BTreeMap<NodeId, (PeerName, Finding)>>,
+    /// The peers that have accepted a request of this process as their leader's.
+    followers: Mutex<BTreeSet<NodeId>>,
     /// Notified when a fork is seen.
     pub fork_seen: Notify,
 }
@@ -72,6 +74,7 @@ impl Findings {
                 peer.name
             );
         }
+        self.followers.lock().remove(&peer.node_id);
         self.insert(peer, Finding::Forked { evidence, seen_at: Instant::now() });
         self.fork_seen.notify_one();
     }
@@ -80,6 +83,19 @@ impl Findings {
         if self.fork_with(peer.node_id) != Some(Evidence::Entries) {
             self.insert(peer, Finding::Compatible { committed });
         }
+    }
+
+    pub(crate) fn note_follower(&self, node_id: NodeId) {
+        let mut followers = self.followers.lock();
+        // The current followers return with their next heartbeat.
+        if followers.len() >= MAX_PEERS && !followers.contains(&node_id) {
+            followers.clear();
+        }
+        followers.insert(node_id);
+    }
+
+    pub(super) fn is_follower(&self, node_id: NodeId) -> bool {
+        self.followers.lock().contains(&node_id)
     }
 
     fn insert(&self, peer: PeerName, finding: Finding) {
@@ -114,5 +130,6 @@ impl Findings {
 
     pub(super) fn forget(&self) {
         self.peers.lock().clear();
+        self.followers.lock().clear();
     }
 }

@@ -32,6 +32,9 @@ impl PeerClient {
             self.histories.findings.note_fork(self.peer_name(), Evidence::Terms);
             return Err(forked());
         }
+        if !matches!(response, Response::HistoryNeeded) {
+            self.histories.findings.note_follower(self.target);
+        }
         Ok(response)
     }
 
