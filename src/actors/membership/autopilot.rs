@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{CHANGE_TIMEOUT, Shared};
+use crate::actors::messages::Member;
 use crate::actors::raft::members::admin::{MemberChange, Peer};
 use crate::actors::raft::survey::{self, Survey};
 use crate::actors::raft::voters::majority_of;
@@ -59,6 +60,15 @@ enum Step {
 }
 
 impl Shared {
+    /// Returns whether a member has lost its disk and runs with another cluster. It would take its removal for an operator's
+    /// decision to keep both, and serve again.
+    async fn has_founded_other_cluster(&self, member: &Member) -> bool {
+        let Ok(info) = self.admin.fetch_peer_info(&member.raft_addr).await else { return false };
+        info.name == member.name
+            && info.cluster_id.is_some()
+            && info.cluster_id != (self.info)().cluster_id
+    }
+
     /// Makes the next change, if one is needed and no other is in progress.
     pub(super) async fn run_autopilot(&self) {
         self.prompt_learners_to_connect().await;
@@ -68,8 +78,17 @@ impl Shared {
         for peer in learners.filter(|peer| !serving.contains(&peer.member.node_id)) {
             peer.lag = None;
         }
-        let Some(step) = next_step(&peers, self.rules, self.admin.response_timeout()) else {
-            return;
+        let step = loop {
+            let Some(step) = next_step(&peers, self.rules, self.admin.response_timeout()) else {
+                return;
+            };
+            let dead = peers.iter_mut().find(|it| step == Step::Remove(it.member.node_id));
+            match dead {
+                Some(peer) if self.has_founded_other_cluster(&peer.member).await => {
+                    peer.silent_for = self.rules.remove_dead_after.unwrap_or_default();
+                }
+                _ => break step,
+            }
         };
         let Ok(_guard) = self.change_lock.try_lock() else { return };
         let (change, ids, event) = match step {

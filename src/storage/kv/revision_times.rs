@@ -14,6 +14,8 @@ use crate::types::{KeyRange, Outcome, Revision};
 const MAX_SEARCH_STEPS: usize = 256;
 /// A bound on the drift of the log clock: half a second for each full restart, of which there may be one every 5 s.
 const MS_PER_DRIFT_MS: u64 = 10;
+/// The same for each term, because a node that crashes at its start restarts more often.
+const DRIFT_PER_TERM_MS: u64 = 500;
 
 /// The key of [`KvSnapshot::forked_at_ms`] in the system tree. The value is little-endian.
 pub(in crate::storage) const FORKED_AT: &[u8] = b"forked-at";
@@ -76,7 +78,9 @@ impl KvSnapshot {
         // The part of the offset that no step explains arose at unknown times.
         let total_drift_ms =
             steps.iter().fold(log_ms, shift).saturating_add_signed(ahead_ms).abs_diff(log_ms);
-        let drift_ms = if is_eventual { 0 } else { total_drift_ms.min(age_ms / MS_PER_DRIFT_MS) };
+        let later_terms = self.terms()?.count_since(self.marked_revisions_at(log_ms)?.0);
+        let max_drift_ms = (age_ms / MS_PER_DRIFT_MS).max(later_terms * DRIFT_PER_TERM_MS);
+        let drift_ms = if is_eventual { 0 } else { total_drift_ms.min(max_drift_ms) };
         let (first, _) = self.marked_revisions_at(log_ms.saturating_sub(drift_ms))?;
         let (_, last) = self.marked_revisions_at(log_ms + drift_ms)?;
         Ok((first.max(start).min(end), last.max(start).min(end)))

@@ -35,6 +35,11 @@ impl Terms {
         self.0.iter().map(|(start, _)| *start)
     }
 
+    /// Returns the number of terms that have begun at `revision` or later.
+    pub(super) fn count_since(&self, revision: Revision) -> u64 {
+        self.0.iter().filter(|(_, first)| *first >= revision).count() as u64
+    }
+
     /// Returns the leadership under which the store has first had `revision`, which must have been reached.
     pub fn leadership_at(&self, revision: Revision) -> Option<LeadershipId> {
         let begun_before = self.0.partition_point(|(_, first)| *first < revision);
