@@ -51,7 +51,8 @@ async fn forwarded_write_logs_request_id_on_both_nodes() {
 async fn slow_request_is_logged_as_json_with_timings() {
     let flags = ["--log-format=json", "--log-slow-request=200ms"];
     let node = Node::start("node1", &flags).await;
-    node.wait_until_ready().await;
+    // The first request may wait for the node's start before its body is read.
+    node.put_with_retries("/kv/first", "v").await;
     let mut stream = TcpStream::connect(node.http_addr()).await.unwrap();
     let headers = "PUT /kv/slow HTTP/1.1\r\nHost: t\r\nX-Request-Id: s-1\r\nContent-Length: 1\r\n\
                 Expect: 100-continue\r\nConnection: close\r\n\r\n";

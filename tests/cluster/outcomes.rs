@@ -89,10 +89,11 @@ async fn position_in_browser(node: &Node, last: &str) -> Result<String, u16> {
 }
 
 #[tokio::test]
-async fn browser_that_resumes_a_watch_in_a_recreated_store_is_told() {
+async fn watch_that_resumes_in_a_recreated_store_is_told() {
     let mut node = Node::start("node1", &[]).await;
     node.put_with_retries("/kv/old", "v").await;
     let last = position_in_browser(&node, "").await.unwrap();
+    let cluster_id = node.get("/status").await.json()["cluster_id"].as_str().unwrap().to_owned();
     node.kill();
     node.restart().await;
     node.put_with_retries("/kv/later", "v").await;
@@ -104,6 +105,9 @@ async fn browser_that_resumes_a_watch_in_a_recreated_store_is_told() {
         node.put_with_retries(&format!("/kv/{key}"), "v").await;
     }
     assert_eq!(position_in_browser(&node, &last).await, Err(410));
+    let headers = [("last-event-id", "2"), ("x-conure-cluster-id", &cluster_id)];
+    let reply = node.request(Method::GET, "/watch?prefix=", &headers, "").await.unwrap();
+    reply.assert_problem(410, "revision_trimmed", "another store");
 }
 
 #[tokio::test]

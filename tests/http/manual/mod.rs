@@ -85,6 +85,14 @@ fn all_cases() -> impl Iterator<Item = &'static Case> {
 /// Rows that cannot be verified quickly on a healthy node, each with the test that covers it.
 const COVERED_ELSEWHERE: &[(&str, &str)] = &[
     (
+        "| `Accept: text/event-stream`",
+        "tests/cluster/outcomes.rs: watch_that_resumes_in_a_recreated_store_is_told",
+    ),
+    (
+        "| neither | the header `X-Conure-Cluster-Id`",
+        "tests/cluster/outcomes.rs: watch_that_resumes_in_a_recreated_store_is_told",
+    ),
+    (
         "| `revision=`, a cursor, `Last-Event-ID`",
         "tests/cluster/backup.rs: backup_under_load_restores_as_new_cluster",
     ),
@@ -158,6 +166,7 @@ const HEADER_ROWS: &[&str] = &[
     "| Status | Code |",
     "| Target | Level |",
     "| Remembered | Then |",
+    "| The client sends |",
 ];
 
 async fn check_document(fixture: &Fixture) {

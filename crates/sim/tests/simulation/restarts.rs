@@ -156,24 +156,27 @@ fn restarted_leader_does_not_disturb_its_successor() {
     });
 }
 
-/// Each restart lets the log clock fall behind by its margin.
+/// While a deadline is pending, each restart lets the log clock fall behind by its margin.
 #[test]
 fn time_before_a_series_of_restarts_finds_its_write() {
     World::run(1, |world| async move {
         let pause = |ms| tokio::time::sleep(std::time::Duration::from_millis(ms));
         world.start("n1", &[]).await;
         super::put_eventually(&world, "n1", "key", b"first").await;
+        let grant = conuredb::types::Operation::LeaseGrant { ttl_ms: 60_000 };
+        conure_simulation::client::write(&world, "n1", grant, None).await.unwrap();
         pause(300).await;
         let time_ms = conuredb::env::Clock::unix_ms(&*world.clock("n1").unwrap());
-        for _ in 0..4 {
+        for _ in 0..6 {
             world.kill("n1");
-            pause(600).await;
+            pause(1_200).await;
             world.start("n1", &[]).await;
             super::put_eventually(&world, "n1", "other", b"").await;
         }
         pause(2_000).await;
         let state = world.state("n1").unwrap();
-        assert!(state.clock_ahead_ms().unwrap() < -1_000);
+        let ahead_ms = state.clock_ahead_ms().unwrap();
+        assert!(ahead_ms < -2_000, "{ahead_ms}");
         let (_, last) = state.revisions_at(time_ms, &Default::default()).unwrap();
         assert!(last >= 2, "{last}");
     });
