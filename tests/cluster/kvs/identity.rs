@@ -4,6 +4,7 @@ use std::fs;
 
 use conure_harness::free_port;
 use reqwest::{Method, StatusCode};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
@@ -35,8 +36,11 @@ async fn assert_stores_do_not_merge(replaced: usize, name: &str) {
     nodes.kill(replaced);
     nodes.configure(replaced, 0, "data_dir: unrelated\n");
     reconfigure(&nodes, replaced, &format!("\"node{replaced}\""), name);
+    // After the member's call, a node with the listed name takes no writes.
+    nodes.signal(member, Signal::STOP);
     nodes.start(replaced);
     nodes.put(replaced, "theirs", &json!(2)).await;
+    nodes.signal(member, Signal::CONT);
 
     wait_for_log(&nodes, member, &format!("is used by node {name} of another store")).await;
     wait_for_log(&nodes, replaced, &format!("refused node node{member}")).await;
@@ -45,7 +49,8 @@ async fn assert_stores_do_not_merge(replaced: usize, name: &str) {
     }
     assert_ne!(store_id(&nodes, 1).await, store_id(&nodes, 2).await);
     assert_eq!(nodes.get(member, "/kv/theirs").await["status"], 404);
-    assert_eq!(nodes.get(replaced, "/kv/ours").await["status"], 404);
+    let status = if name == format!("node{replaced}") { 503 } else { 404 };
+    nodes.wait_for(replaced, "/kv/ours", |problem| problem["status"] == status).await;
     assert_eq!(nodes.get(replaced, "/health").await["member_count"], 1);
 }
 
