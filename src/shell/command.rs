@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use glob::Pattern;
 
+use self::access::Access;
 use self::args::CommandArgs;
 pub(crate) use self::leases::Lease;
 use super::files::FileArg;
@@ -173,7 +174,7 @@ pub enum Command {
     },
     /// Shows a node's log filter, or sets it if one is given.
     LogLevel(Option<String>),
-    Access(access::Access),
+    Access(Access),
     Help(Option<&'static str>),
     Exit,
     /// Shows a live view of the members.
@@ -288,5 +289,27 @@ impl Command {
                 | Command::Top { .. }
                 | Command::TopBy(_)
         )
+    }
+
+    /// Returns whether the command may have changed something if it is interrupted.
+    pub(crate) fn may_write(&self) -> bool {
+        !self.is_listing()
+            && !matches!(
+                self,
+                Command::Get { .. }
+                    | Command::TimeToLive { .. }
+                    | Command::Status
+                    | Command::Health { .. }
+                    | Command::Doctor
+                    | Command::Members
+                    | Command::CheckRestartOrder { .. }
+                    | Command::Backup(_)
+                    | Command::Export { .. }
+                    | Command::Compact { .. }
+                    | Command::LogLevel(None)
+                    | Command::Access(
+                        Access::WhoAmI | Access::Users | Access::Roles | Access::Tokens
+                    )
+            )
     }
 }

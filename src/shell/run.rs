@@ -8,8 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::columns::Columns;
-use super::command::access::Access;
-use super::command::{Command, Lease, Ranking, ValueSource};
+use super::command::{Command, Ranking, ValueSource};
 use super::editor::NodeState;
 use super::exit::Failure;
 use super::extra::{Action, Invocation, Vocabulary};
@@ -124,33 +123,7 @@ impl Session {
         );
         let is_import = matches!(&invocation.action, Action::BuiltIn(Command::Import(options)) if !options.is_dry_run);
         let may_write = match &invocation.action {
-            Action::BuiltIn(command) => !matches!(
-                command,
-                Command::Get { .. }
-                    | Command::TimeToLive { .. }
-                    | Command::Scan { .. }
-                    | Command::Usage { .. }
-                    | Command::History { .. }
-                    | Command::Diff { .. }
-                    | Command::Watch(_)
-                    | Command::WatchWithInitialKeys(_)
-                    | Command::Observe { .. }
-                    | Command::Lease(Lease::Show(_) | Lease::List)
-                    | Command::Status
-                    | Command::Health { .. }
-                    | Command::Doctor
-                    | Command::Members
-                    | Command::CheckRestartOrder { .. }
-                    | Command::Top { .. }
-                    | Command::TopBy(_)
-                    | Command::Backup(_)
-                    | Command::Export { .. }
-                    | Command::Compact { .. }
-                    | Command::LogLevel(None)
-                    | Command::Access(
-                        Access::WhoAmI | Access::Users | Access::Roles | Access::Tokens
-                    )
-            ),
+            Action::BuiltIn(command) => command.may_write(),
             Action::Extra { .. } | Action::Help(_) => false,
         };
         tokio::select! {

@@ -1,4 +1,4 @@
-//! The checks by which a node finds that its data directory does not fit its cluster, and stops for good.
+//! Detection of forked histories and of clones. A node stops taking part in Raft in either of these cases:
 //!
 //! * Its history has [forked](crate::actors::raft::history) from that of a peer whose leader has a quorum. Without such a leader, both
 //!   sides only refuse each other's messages, because neither is known to be the one that serves.

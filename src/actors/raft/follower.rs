@@ -53,8 +53,9 @@ impl Follower<'_> {
             Relation::Forked => return Ok(Response::Forked),
             Relation::Unknown => return Ok(Response::HistoryNeeded),
         }
-        let has_other_entries = matches!(&request, LeaderRequest::Append(rpc) if histories.has_other_version_of(&rpc.entries));
-        if has_other_entries {
+        if let LeaderRequest::Append(rpc) = &request
+            && histories.has_other_version_of(&rpc.entries)
+        {
             histories.findings.note_fork(leader.into(), Evidence::Entries);
         }
         if histories.findings.fork_with(leader.node_id) == Some(Evidence::Entries) {

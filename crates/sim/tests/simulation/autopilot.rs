@@ -12,7 +12,7 @@ use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::set_round_trip;
+use super::{isolate, put_eventually, set_round_trip};
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const DEAD_AFTER: Duration = Duration::from_secs(20);
@@ -235,5 +235,23 @@ fn voter_that_is_elected_during_its_demotion_keeps_its_vote() {
         sleep(Duration::from_secs(30)).await;
         assert_eq!(leader(&world, &NODES[1..]).await, demoted);
         assert_eq!(names(&members(&world, &demoted).await, true), NODES[1..], "{demoted} leads");
+    });
+}
+
+/// It would take its removal for the decision to keep both clusters, and serve again.
+#[test]
+fn member_that_has_founded_another_cluster_is_not_removed() {
+    World::run(1, |world| async move {
+        start_cluster(&world, REMOVE_DEAD).await;
+        wait_for_voters(&world, &NODES, 4).await;
+        world.crash("n1");
+        world.lose_disk("n1");
+        isolate(&world, "n1", &NODES);
+        start(&world, "n1", &[], REMOVE_DEAD).await;
+        put_eventually(&world, "n1", "k", b"of the new cluster").await;
+        world.network.heal();
+        sleep(DEAD_AFTER * 3).await;
+        assert_eq!(names(&members(&world, "n2").await, false), NODES);
+        get(&world, "n1", "k").await.unwrap_err();
     });
 }

@@ -6,11 +6,12 @@ use conure_node::actors::messages::Consistency;
 use conure_simulation::client::{self as clients, key_of, wait_for};
 use conure_simulation::environment::raft_addr;
 use conure_simulation::world::World;
-use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::disk::{Disk, MemDisk};
 use conuredb::api::health::Verdict;
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{NAMES, isolate, put_eventually, start_three_nodes};
+use super::{NAMES, isolate, put_eventually, set_hung, set_round_trip, start_three_nodes};
 
 const REVERTED: [&str; 2] = ["n1", "n2"];
 
@@ -169,6 +170,62 @@ fn member_with_another_history_gets_no_read_index() {
             clients::leader(&world, &REVERTED).await;
             world.network.heal();
             assert!(clients::get(&world, "n3", "newer").await.is_err(), "seed {seed}");
+        });
+    }
+}
+
+/// Without its vote, it seems to know of commits that a member with an older term must have.
+#[test]
+fn member_that_has_lost_its_log_is_not_taken_for_diverged() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        world.kill("n1");
+        for _ in 0..100 {
+            put_eventually(&world, "n2", "newer", b"v").await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        NAMES[1..].iter().for_each(|name| world.kill(name));
+        let disk = world.disk("n3").unwrap();
+        for segment in disk.list().unwrap().iter().filter(|name| name.ends_with(".seg")) {
+            disk.remove(segment).unwrap();
+        }
+        world.start("n3", &["n2"]).await;
+        world.start("n1", &[]).await;
+        sleep(Duration::from_secs(5)).await;
+        let problems = world.gateway("n1").unwrap().health().await.problems;
+        assert!(problems.iter().all(|it| it.code != "history_diverged"), "{problems:?}");
+        world.start("n2", &[]).await;
+        let read = async |world: &World| clients::get(world, "n3", "newer").await.ok()?;
+        wait_for(&world, "the write at n3", read).await;
+    });
+}
+
+/// The member asks for the leader's whole history while further appends are in flight.
+#[test]
+fn member_that_has_missed_several_terms_catches_up_under_load() {
+    for seed in 0..conure_harness::test_size(6, 30) {
+        World::run(seed, |world| async move {
+            set_round_trip(&world, &NAMES, Duration::from_millis(4));
+            start_three_nodes(&world).await;
+            set_hung(&world, "n3", true);
+            for leader in ["n2", "n1", "n2"] {
+                clients::transfer(&world, "n1", leader).await.unwrap();
+                put_eventually(&world, leader, "key", b"v").await;
+            }
+            let write = async |client| {
+                sleep(Duration::from_millis(client)).await;
+                for number in 0..50 {
+                    put_eventually(&world, "n2", "key", b"v").await;
+                    if (client, number) == (0, seed) {
+                        set_hung(&world, "n3", false);
+                    }
+                }
+            };
+            join_all((0..8).map(write)).await;
+            put_eventually(&world, "n2", "last", b"v").await;
+            let read = async |world: &World| clients::get(world, "n3", "last").await.ok()?;
+            wait_for(&world, "the write at n3", read).await;
+            assert_eq!(world.all_fatal_errors(), [""; 0]);
         });
     }
 }

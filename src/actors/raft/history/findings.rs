@@ -30,9 +30,10 @@ impl From<&PeerInfo> for PeerName {
     }
 }
 
-/// What has shown a fork.
+/// The evidence of a fork.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
+    /// The tables of terms contradict each other.
     Terms,
     /// Different entries of one leadership. A comparison of the terms cannot refute this.
     Entries,

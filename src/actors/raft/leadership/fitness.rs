@@ -5,10 +5,10 @@
 //! * A leader that commits nothing hands over to a voter that has just sent as much to a quorum, in a fraction of the time.
 //!   Leadership thus does not circulate if all links are slow or faulty.
 //! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
-//! * A node that has just started campaigns only when it has looked for a successor of its cluster, for members with newer data and for a node
-//!   of which it is a clone, and when any promise from
-//!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
-//!   successor has answered. The last leader has promised nothing, so it campaigns right after that search.
+//! * A node that has just started first searches for a successor of its cluster, for members with newer data, and for a node of which it
+//!   is a clone. It also waits until any promise from before its restart has expired. Two old members that are close to each other
+//!   could otherwise elect a leader before a distant successor has answered. The last leader has promised nothing, so it
+//!   campaigns right after that search.
 
 use std::sync::Arc;
 use std::time::Duration;

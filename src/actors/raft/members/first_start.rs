@@ -1,4 +1,4 @@
-//! The state of a node that has no cluster yet. `membership::discovery` decides what it does.
+//! The state of a node that has no cluster yet. `membership::discovery` decides whether it joins, bootstraps or waits.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What a node without a cluster tells the others in its list. It travels as JSON, so that a later release can add fields.
+/// The bootstrap state of a node without a cluster, which the other listed nodes query. It travels as JSON, so that a later release can add fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Intent {
@@ -21,7 +21,7 @@ pub(crate) struct Intent {
     pub has_listened: bool,
     /// Whether a member of a running cluster has called it, and may list it.
     pub is_expected_elsewhere: bool,
-    /// Whether it bootstraps a cluster unless something speaks against that.
+    /// Whether it bootstraps a cluster if it finds no existing one.
     pub may_bootstrap: bool,
 }
 

@@ -70,20 +70,7 @@ impl Shared {
             }
             return Ok(identity.node_id);
         }
-        let uncompared = || RequestError::NotReady {
-            reason: format!("failed to compare this node's log with that of {}", inviter.name),
-        };
-        if same_cluster
-            && !self.context.is_damaged()
-            && self.context.level() >= since::LEADERSHIP_IDS
-            && self
-                .context
-                .compare_history((&inviter).into())
-                .await
-                .ok_or_else(uncompared)?
-                .relation
-                == Relation::Forked
-        {
+        if same_cluster && self.has_forked_from(&inviter).await? {
             self.exclude(Standing::Diverged).await;
             return Err(self.divergence_error());
         }
@@ -93,6 +80,17 @@ impl Shared {
             (_, false) => self.refuse_unless_empty(&identity).await?,
         }
         self.start_new_incarnation(cluster_id).await
+    }
+
+    async fn has_forked_from(&self, inviter: &PeerInfo) -> Result<bool, RequestError> {
+        if self.context.is_damaged() || self.context.level() < since::LEADERSHIP_IDS {
+            return Ok(false);
+        }
+        let Some(comparison) = self.context.compare_history(inviter.into()).await else {
+            let reason = format!("failed to compare this node's log with that of {}", inviter.name);
+            return Err(RequestError::NotReady { reason });
+        };
+        Ok(comparison.relation == Relation::Forked)
     }
 
     fn divergence_error(&self) -> RequestError {

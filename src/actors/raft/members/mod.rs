@@ -3,7 +3,7 @@
 //! * `admin`: membership changes, for the membership actor;
 //! * `level`: protocol level upgrades;
 //! * [`bootstrap`]: bootstrap of a single-node cluster;
-//! * `first_start`: what a node without a cluster is about to do;
+//! * `first_start`: the state of a node without a cluster;
 //! * [`directory`]: whether the files of a node allow it to start;
 //! * `etcd`: publication of a member's etcd client URL;
 //! * `callers`: authorization of peer requests;

@@ -5,11 +5,13 @@
 //! * [`reachability`]: whether a follower can connect to its leader;
 //! * `round_trips`: the round-trip time to each peer;
 //! * [`network`]: openraft's network layer;
+//! * `leader_requests`: the leader's history, which travels with each of its requests;
+//! * `acknowledged`: the highest index that each peer has acknowledged;
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
 
-pub(crate) mod acknowledged;
-mod addresses;
+mod acknowledged;
+pub(crate) mod addresses;
 mod leader_requests;
 pub(crate) mod network;
 pub(crate) mod peers;
