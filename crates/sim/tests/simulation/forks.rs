@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conure_node::actors::messages::Consistency;
 use conure_simulation::client::{self as clients, key_of, wait_for};
-use conure_simulation::environment::raft_addr;
+use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
 use conure_storage::storage::disk::{Disk, MemDisk};
 use conuredb::api::health::Verdict;
@@ -160,7 +160,14 @@ fn member_that_was_replaced_after_the_snapshots_prevents_the_fork() {
 fn member_with_another_history_gets_no_read_index() {
     for seed in 0..conure_harness::test_size(6, 30) {
         World::run(seed, |world| async move {
-            start_three_nodes(&world).await;
+            world.start("n1", &[]).await;
+            world.start("n2", &["n1"]).await;
+            // With a long timeout, it still takes n1 for its leader after the revert.
+            let mut patient = options("n3", &["n1"]);
+            patient.timing.election_timeout_min = Duration::from_secs(20);
+            patient.timing.election_timeout_max = Duration::from_secs(30);
+            world.try_start("n3", patient).await.unwrap();
+            clients::wait_for_voters(&world, &NAMES, 3).await;
             put_eventually(&world, "n1", "older", b"v").await;
             let snapshots = REVERTED.map(|name| world.snapshot_disks(name));
             put_eventually(&world, "n1", "newer", b"v").await;
@@ -169,7 +176,11 @@ fn member_with_another_history_gets_no_read_index() {
             revert(&world, snapshots).await;
             clients::leader(&world, &REVERTED).await;
             world.network.heal();
-            assert!(clients::get(&world, "n3", "newer").await.is_err(), "seed {seed}");
+            let read = async |delay_ms| {
+                sleep(Duration::from_millis(delay_ms)).await;
+                clients::get(&world, "n3", "newer").await
+            };
+            assert!(join_all((0..500).map(read)).await.iter().all(Result::is_err), "seed {seed}");
         });
     }
 }
@@ -200,7 +211,7 @@ fn member_that_has_lost_its_log_is_not_taken_for_diverged() {
     });
 }
 
-/// The member asks for the leader's whole history while further appends are in flight.
+/// The terms that the leader sends with each request do not reach back far enough, so the member asks for all of them.
 #[test]
 fn member_that_has_missed_several_terms_catches_up_under_load() {
     for seed in 0..conure_harness::test_size(6, 30) {

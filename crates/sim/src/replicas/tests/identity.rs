@@ -199,18 +199,30 @@ fn member_that_has_moved_is_not_removed_as_dead() {
         join_all(["n1", "n2", "n3"].map(start)).await;
         assert_one_store(&world, &["n1", "n2", "n3"]).await;
 
+        let cut_off_n2 = |from: &[&str]| {
+            for name in from {
+                world.network.cut(name, "n2");
+                world.network.cut("n2", name);
+            }
+        };
         world.crash("n1");
-        for name in ["n1", "n3"] {
-            world.network.cut(name, "n2");
-            world.network.cut("n2", name);
-        }
+        cut_off_n2(&["n1", "n3"]);
         world.addresses.assign_new("n2");
         world.addresses.assign("n3", addresses[1]);
-        put(&world, "n2", "only on n2").await;
         start("n1").await;
         sleep(CONVERGENCE_TIMEOUT).await;
+        // One call of n2 arrives, but not the response from which it would learn its new address.
+        let last_seen_ms = members(&world, "n1").await[1].last_seen_ms;
+        world.network.heal();
+        cut_off_n2(&["n3"]);
+        while members(&world, "n1").await[1].last_seen_ms == last_seen_ms {
+            sleep(Duration::from_millis(1)).await;
+        }
+        cut_off_n2(&["n1"]);
+        put(&world, "n2", "only on n2").await;
         let removal = RemoveFormerMember("n2".into());
         let removed = replicas(&world, "n1").remove_former_member.send(removal).await.unwrap();
-        assert!(removed.is_err_and(|error| error.to_string().contains("stays a member")));
+        let error = removed.unwrap_err().to_string();
+        assert!(error.contains("n3") && error.contains("may still run"), "{error}");
     });
 }
