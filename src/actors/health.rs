@@ -141,10 +141,14 @@ impl Diagnostics for NodeDiagnostics {
         *self.context.restart.changed_files.lock() = settings.to_vec();
     }
 
-    fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError> {
-        if self.context.identity.borrow().standing == Standing::Diverged {
-            return Err(RequestError::NotReady { reason: DIVERGED.into() });
+    fn check_not_diverged(&self) -> Result<(), RequestError> {
+        match self.context.identity.borrow().standing {
+            Standing::Diverged => Err(RequestError::NotReady { reason: DIVERGED.into() }),
+            _ => Ok(()),
         }
+    }
+
+    fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError> {
         let terms = self.context.histories.applied_terms();
         terms.map_err(|error| RequestError::Storage { detail: error.to_string() })
     }

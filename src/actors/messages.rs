@@ -251,6 +251,8 @@ pub struct GetStatus;
 pub struct Status {
     /// This node's name, as configured.
     pub node_name: String,
+    /// The Raft address that it advertises.
+    pub raft_addr: String,
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
     pub role: Role,

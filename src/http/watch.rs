@@ -276,8 +276,8 @@ async fn current_origin(
     let origins = node::origins(state).await;
     let origins = origins.map_err(|error| Problem::from_node(error, request))?;
     let Some(origins) = origins else {
-        // This refuses a node that has diverged from its cluster.
-        return state.gateway.diagnostics.terms().map(|_| None).map_err(Problem::without_request);
+        state.gateway.diagnostics.check_not_diverged().map_err(Problem::without_request)?;
+        return Ok(None);
     };
     match last_position.map_or(Ok(true), |last| is_in_local_history(last, Some(&origins), state))? {
         true => Ok(Some(origins.present)),

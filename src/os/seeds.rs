@@ -14,7 +14,7 @@ use crate::env::Clock;
 use crate::proof;
 use crate::types::AskedBy;
 use conure_base::config::HttpAddr;
-use conure_node::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
+use conure_node::actors::membership::seeds::{Cluster, ClusterMember, SeedState, Seeds};
 use conure_node::actors::peer::handshake::PeerInfo;
 
 /// The timeout of a request to one seed. If a join takes longer, the cluster still completes it, and this node finds
@@ -137,14 +137,15 @@ impl Seeds for HttpSeeds {
         })
     }
 
-    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
+    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<SeedState, String>> {
         let (client, lookup) = (self.client_for(address), net::prepare(node_of(address)));
         Box::pin(async move {
             let client = client?;
             lookup.await;
-            let status = client.status().await.map_err(|error| error.to_string())?;
+            let (status, raft_addr) =
+                client.seed_status().await.map_err(|error| error.to_string())?;
             if status.cluster_id.is_none_or(|id| id.is_empty()) {
-                return Ok(None);
+                return Ok(SeedState::NoCluster { raft_addr });
             }
             let membership = client.members().await.map_err(|error| error.to_string())?;
             let member = |member: client::Member| ClusterMember {
@@ -153,7 +154,7 @@ impl Seeds for HttpSeeds {
                 voter: member.suffrage == "voter",
             };
             let leader = Some(membership.leader).filter(|leader| !leader.is_empty());
-            Ok(Some(Cluster {
+            Ok(SeedState::Member(Cluster {
                 leader,
                 members: membership.servers.into_iter().map(member).collect(),
             }))

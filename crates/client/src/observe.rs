@@ -203,6 +203,19 @@ impl Client {
         self.get_once(server, "/readyz", timeout).await.map(drop)
     }
 
+    /// Returns the status of the current server, and its Raft address if it belongs to no cluster.
+    #[doc(hidden)]
+    pub async fn seed_status(&self) -> Result<(Status, Option<String>), ClientError> {
+        #[derive(serde::Deserialize)]
+        struct SeedStatus {
+            #[serde(flatten)]
+            status: Status,
+            raft_address: Option<String>,
+        }
+        let SeedStatus { status, raft_address } = self.call(&Call::get("/status")).await?.json()?;
+        Ok((status, raft_address))
+    }
+
     /// Returns the new Raft address of the current server, if it has moved and has no leader to tell.
     #[doc(hidden)]
     pub async fn moved_to(&self) -> Option<String> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use conure_base::config::Config;
 use conure_node::actors::membership::autopilot::Rules;
-use conure_node::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
+use conure_node::actors::membership::seeds::{Cluster, ClusterMember, SeedState, Seeds};
 use conure_node::actors::messages::{Gateway, GetMembers, GetStatus, Join, Member};
 use conure_node::actors::node::{NodeOptions, Threads};
 use conure_node::actors::peer::handshake::{PeerInfo, Secret};
@@ -156,7 +156,7 @@ impl Seeds for SimSeeds {
         })
     }
 
-    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
+    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<SeedState, String>> {
         let gateway = self.gateway(address);
         let query = async move {
             let gateway = gateway.ok_or("the seed node is not running")?;
@@ -168,7 +168,10 @@ impl Seeds for SimSeeds {
             let members = membership.members.into_iter().map(member).collect();
             let cluster =
                 Cluster { leader: membership.leader.map(|leader| leader.raft_addr), members };
-            Ok(status.cluster_id.is_some().then_some(cluster))
+            Ok(match status.cluster_id.is_some() {
+                true => SeedState::Member(cluster),
+                false => SeedState::NoCluster { raft_addr: Some(status.raft_addr) },
+            })
         };
         Box::pin(async {
             let response = timeout(SEED_TIMEOUT, query).await;
@@ -220,7 +223,7 @@ impl Seeds for RemoteSeeds {
         self.call(seed, self.seeds.join(seed, own, voter, asked_by))
     }
 
-    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
+    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<SeedState, String>> {
         self.call(address, self.seeds.cluster(address))
     }
 }

@@ -183,7 +183,21 @@ impl Reply {
 pub struct Event {
     pub name: String,
     pub data: Value,
-    pub id: Option<Revision>,
+    pub id: Option<Position>,
+}
+
+/// The ID of an event: a revision, which may follow a prefix that identifies the history.
+#[derive(Debug, Clone)]
+pub struct Position {
+    pub text: String,
+    pub revision: Revision,
+}
+
+impl Position {
+    fn parse(text: &str) -> Position {
+        let revision = text.split_once('.').map_or(text, |(_, revision)| revision).parse();
+        Position { text: text.into(), revision: revision.expect("an ID must end with a revision") }
+    }
 }
 
 impl Event {
@@ -193,7 +207,7 @@ impl Event {
         Event {
             name: field("event: ").to_owned(),
             data: serde_json::from_str(field("data: ")).unwrap_or_default(),
-            id: field("id: ").parse().ok(),
+            id: Some(field("id: ")).filter(|id| !id.is_empty()).map(Position::parse),
         }
     }
 }

@@ -75,7 +75,7 @@ mod final_state;
 pub mod group;
 pub mod grpc;
 pub mod history;
-mod http;
+pub mod http;
 mod invariants;
 pub mod linearizable;
 pub mod net;

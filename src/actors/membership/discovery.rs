@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use self::decision::{ProbeResult, Step, intent_of, next_step};
 use super::Shared;
 use super::contact::Contact;
-use super::seeds::Seeds;
+use super::seeds::{SeedState, Seeds};
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::members::not_ready::Cause;
 use crate::actors::raft::members::probe::probe;
@@ -64,8 +64,8 @@ impl Shared {
             let had_listened = has_listened();
             let (results, has_cluster) = (self.probe_all().await, self.admin.has_cluster());
             let intent = intent_of(&self.targets, &results, had_listened && has_listened());
-            *first_start.intent.lock() = intent;
-            let step = next_step(&self.targets, self.admin.own_id(), intent, &results);
+            first_start.intent.lock().clone_from(&intent);
+            let step = next_step(&self.targets, self.admin.own_id(), &intent, &results);
             let is_imminent = matches!(step, Step::Listen(_)) && Instant::now() < deadline;
             first_start
                 .set_deciding(is_imminent || matches!(step, Step::Join(_) | Step::Bootstrap));
@@ -110,7 +110,10 @@ impl Shared {
     async fn probe_all(&self) -> Vec<(String, ProbeResult)> {
         let probes = self.configured_contacts().into_iter().map(async |contact| match contact {
             Contact::Peer(address) => vec![(address.clone(), self.probe_peer(address).await)],
-            Contact::Http(seed) => probe_seed(&*self.seeds, &seed, self.admin.has_cluster()).await,
+            Contact::Http(seed) => {
+                let probe_peer = async |address| self.probe_peer(address).await;
+                probe_seed(&*self.seeds, &seed, self.admin.has_cluster(), probe_peer).await
+            }
         });
         let (listed, caller) = join(join_all(probes), self.probe_caller()).await;
         listed.into_iter().flatten().chain(caller).collect()
@@ -122,7 +125,7 @@ impl Shared {
             return ProbeResult::Own;
         }
         let result = probe(self.admin.context().peers.dialer(), &address, |id| !id.is_some()).await;
-        match result.answer().map(|node| (&node.info, node.intent)) {
+        match result.answer().map(|node| (&node.info, node.intent.clone())) {
             Ok((info, _)) if info.node_id == own.node_id => ProbeResult::Own,
             Ok((info, _)) if info.cluster_id.is_some() => {
                 ProbeResult::Member(Contact::Peer(address))
@@ -162,11 +165,12 @@ impl Shared {
     }
 }
 
-/// Queries every IP address of a seed.
+/// Queries every IP address of a seed. A node without a cluster tells its intent only on its Raft address, to `probe_peer`.
 async fn probe_seed(
     seeds: &dyn Seeds,
     seed: &str,
     has_cluster: bool,
+    probe_peer: impl AsyncFn(String) -> ProbeResult,
 ) -> Vec<(String, ProbeResult)> {
     let probe = async |target: String| {
         // Members that have all moved need no credentials to find each other.
@@ -174,8 +178,9 @@ async fn probe_seed(
             return (target, ProbeResult::Member(Contact::Peer(address)));
         }
         let result = match seeds.cluster(&target).await {
-            Ok(Some(_)) => ProbeResult::Member(Contact::Http(target.clone())),
-            Ok(None) => ProbeResult::NoCluster(None),
+            Ok(SeedState::Member(_)) => ProbeResult::Member(Contact::Http(target.clone())),
+            Ok(SeedState::NoCluster { raft_addr: Some(address) }) => probe_peer(address).await,
+            Ok(SeedState::NoCluster { raft_addr: None }) => ProbeResult::NoCluster(None),
             Err(reason) => ProbeResult::Unreachable(reason),
         };
         (target, result)

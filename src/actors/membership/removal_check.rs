@@ -118,8 +118,11 @@ impl Shared {
         match contact {
             Contact::Peer(address) => vec![address],
             Contact::Http(seed) => {
-                let cluster = self.seeds.cluster(&seed).await.ok().flatten();
-                cluster.into_iter().flat_map(|it| it.members).map(|it| it.raft_addr).collect()
+                let seed = self.seeds.cluster(&seed).await;
+                seed.into_iter()
+                    .flat_map(|it| it.into_cluster().members)
+                    .map(|it| it.raft_addr)
+                    .collect()
             }
         }
     }

@@ -18,8 +18,8 @@ pub trait Seeds: Send + Sync + 'static {
         initiator: AskedBy,
     ) -> BoxFuture<'static, Result<(), String>>;
 
-    /// Returns the cluster of the node at `address`, or `None` if it belongs to none.
-    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>>;
+    /// Asks the node at `address` for its cluster.
+    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<SeedState, String>>;
 
     /// Returns the new Raft address of `seed`, if it has moved and has no leader to tell.
     fn moved_to(&self, _seed: &str) -> BoxFuture<'static, Option<String>> {
@@ -30,6 +30,26 @@ pub trait Seeds: Send + Sync + 'static {
     /// [`Seeds::cluster`] to connect to exactly that IP address. If the list is empty, callers use `seed` as it is.
     fn resolve(&self, _seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {
         Box::pin(std::future::ready(Vec::new()))
+    }
+}
+
+/// The response to [`Seeds::cluster`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SeedState {
+    Member(Cluster),
+    /// Release 0.8 does not report its Raft address.
+    NoCluster {
+        raft_addr: Option<String>,
+    },
+}
+
+impl SeedState {
+    /// Returns the seed's cluster, which is empty if it has none.
+    pub(super) fn into_cluster(self) -> Cluster {
+        match self {
+            SeedState::Member(cluster) => cluster,
+            SeedState::NoCluster { .. } => Cluster::default(),
+        }
     }
 }
 

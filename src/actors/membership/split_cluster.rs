@@ -218,7 +218,7 @@ impl Shared {
         };
         let response = timeout(SEED_TIMEOUT, self.seeds.cluster(seed)).await;
         let cluster = match response.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
-            Ok(cluster) => cluster.unwrap_or_default(),
+            Ok(seed) => seed.into_cluster(),
             Err(reason) => return Probe::Unknown(Doubt::Silent(reason)),
         };
         // HTTP does not give the cluster id, so a shared name counts as the same cluster.

@@ -60,7 +60,9 @@ pub struct StorageState {
 pub trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
-    /// Returns the terms of the newest state, and its revision. Fails if this node must not serve that state.
+    /// Fails if this node has another history than its cluster.
+    fn check_not_diverged(&self) -> Result<(), RequestError>;
+    /// Returns the terms of the newest state, and its revision.
     fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError>;
     /// Records the settings whose files have changed since the start, and are not reread.
     fn set_changed_files(&self, settings: &[&'static str]);

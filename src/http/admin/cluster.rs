@@ -71,6 +71,9 @@ pub(crate) async fn status(state: &Frontend) -> Result<Value, RequestError> {
         protocol_level: status.level,
         open: state.options.has_open_port && access_control::is_auth_disabled(state),
     });
+    if !status.cluster_id.is_some() {
+        document["raft_address"] = json!(status.raft_addr);
+    }
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
     }

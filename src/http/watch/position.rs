@@ -39,6 +39,16 @@ impl Positions {
         }
     }
 
+    /// Returns whether the history of a revision that was reached is still known. It is not once the store has been wiped.
+    pub(crate) fn can_identify(&self, revision: Revision) -> bool {
+        match self {
+            Positions::Plain | Positions::OfNode(_) => true,
+            Positions::OfCluster(node) => {
+                node.terms().is_ok_and(|(_, reached)| revision <= reached)
+            }
+        }
+    }
+
     /// Returns a function from a revision to its position. A revision that this node has not reached yet has no leadership.
     pub(crate) fn current(&self) -> impl Fn(Revision) -> Position {
         let (origin, terms) = match self {

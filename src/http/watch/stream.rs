@@ -152,7 +152,7 @@ impl EventStream {
     /// a revision that may have been trimmed.
     fn report_progress(&mut self) {
         let revision = self.feed.position();
-        if revision > self.delivered {
+        if revision > self.delivered && self.positions.can_identify(revision) {
             self.delivered = revision;
             self.parts.push_back(wire::heartbeat(self.position()));
         }

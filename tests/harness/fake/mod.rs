@@ -99,6 +99,7 @@ impl Fake {
     pub fn new() -> Arc<Fake> {
         let status = Status {
             node_name: "node1".to_owned(),
+            raft_addr: "127.0.0.1:7001".to_owned(),
             node_id: 7001,
             cluster_id: ClusterId(0xabc),
             role: Role::Leader,

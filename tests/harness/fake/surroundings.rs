@@ -23,6 +23,10 @@ impl Diagnostics for NoDiagnostics {
         StorageState::default()
     }
 
+    fn check_not_diverged(&self) -> Result<(), RequestError> {
+        Ok(())
+    }
+
     fn terms(&self) -> Result<(Arc<Terms>, Revision), RequestError> {
         Ok(Default::default())
     }

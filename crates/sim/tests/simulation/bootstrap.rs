@@ -256,6 +256,24 @@ fn lists_in_different_orders_form_one_cluster() {
 }
 
 #[test]
+fn seeds_that_all_may_bootstrap_form_one_cluster() {
+    for seed in 0..conure_harness::test_size(6, 30) {
+        World::run(seed, |world| async move {
+            for name in NAMES {
+                // With odd seeds, nobody but the last node knows of it.
+                let seeds = if seed % 2 == 0 || name == "n3" { &NAMES[..] } else { &NAMES[..2] };
+                let options = NodeOptions { founds: true, ..options(name, seeds) };
+                world.try_start(name, options).await.unwrap();
+            }
+            let mut revisions = join_all(NAMES.map(|name| put_first(&world, name))).await;
+            revisions.sort();
+            assert!(revisions.is_sorted_by(|one, other| one < other), "{seed}: {revisions:?}");
+            clients::wait_for_voters(&world, &NAMES, 3).await;
+        });
+    }
+}
+
+#[test]
 fn wiped_founders_serve_nothing_while_another_member_runs() {
     World::run(1, |world| async move {
         start_three_nodes(&world).await;

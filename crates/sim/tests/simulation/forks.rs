@@ -5,6 +5,8 @@ use std::time::Duration;
 use conure_node::actors::messages::Consistency;
 use conure_simulation::client::{self as clients, key_of, wait_for};
 use conure_simulation::environment::{options, raft_addr};
+use conure_simulation::grpc::Caller;
+use conure_simulation::http::Request;
 use conure_simulation::world::World;
 use conure_storage::storage::disk::{Disk, MemDisk};
 use conuredb::api::health::Verdict;
@@ -28,6 +30,23 @@ async fn snapshot_and_write(world: &World) -> [Vec<MemDisk>; 2] {
     let read = async |world: &World| clients::get(world, "n3", "newer").await.ok()?;
     wait_for(world, "the write at n3", read).await;
     sleep(Duration::from_secs(1)).await;
+    snapshots
+}
+
+/// Takes snapshots of two running members, and writes the key `newer`. The third has a long election timeout, so it takes `n1` for
+/// its leader throughout a revert.
+async fn snapshot_beside_patient_member(world: &World) -> [Vec<MemDisk>; 2] {
+    world.start("n1", &[]).await;
+    world.start("n2", &["n1"]).await;
+    let mut patient = options("n3", &["n1"]);
+    patient.timing.election_timeout_min = Duration::from_secs(20);
+    patient.timing.election_timeout_max = Duration::from_secs(30);
+    world.try_start("n3", patient).await.unwrap();
+    clients::wait_for_voters(world, &NAMES, 3).await;
+    put_eventually(world, "n1", "older", b"v").await;
+    let snapshots = REVERTED.map(|name| world.snapshot_disks(name));
+    put_eventually(world, "n1", "newer", b"v").await;
+    assert!(clients::get(world, "n3", "newer").await.unwrap().is_some());
     snapshots
 }
 
@@ -160,18 +179,7 @@ fn member_that_was_replaced_after_the_snapshots_prevents_the_fork() {
 fn member_with_another_history_gets_no_read_index() {
     for seed in 0..conure_harness::test_size(6, 30) {
         World::run(seed, |world| async move {
-            world.start("n1", &[]).await;
-            world.start("n2", &["n1"]).await;
-            // With a long timeout, it still takes n1 for its leader after the revert.
-            let mut patient = options("n3", &["n1"]);
-            patient.timing.election_timeout_min = Duration::from_secs(20);
-            patient.timing.election_timeout_max = Duration::from_secs(30);
-            world.try_start("n3", patient).await.unwrap();
-            clients::wait_for_voters(&world, &NAMES, 3).await;
-            put_eventually(&world, "n1", "older", b"v").await;
-            let snapshots = REVERTED.map(|name| world.snapshot_disks(name));
-            put_eventually(&world, "n1", "newer", b"v").await;
-            assert!(clients::get(&world, "n3", "newer").await.unwrap().is_some());
+            let snapshots = snapshot_beside_patient_member(&world).await;
             isolate(&world, "n3", &NAMES);
             revert(&world, snapshots).await;
             clients::leader(&world, &REVERTED).await;
@@ -239,4 +247,29 @@ fn member_that_has_missed_several_terms_catches_up_under_load() {
             assert_eq!(world.all_fatal_errors(), [""; 0]);
         });
     }
+}
+
+#[test]
+fn watch_on_a_member_with_another_history_is_told_when_it_resumes() {
+    World::run(1, |world| async move {
+        let snapshots = snapshot_beside_patient_member(&world).await;
+        let caller = Caller { authorization: String::new(), host: 0 };
+        let watch = || Request::get("/watch?prefix=&initial=true");
+        let mut events = watch().open(&world, "n3", &caller).await.unwrap();
+        while events.next_event().await.unwrap().name != "synced" {}
+        isolate(&world, "n3", &NAMES);
+        revert(&world, snapshots).await;
+        for _ in 0..3 {
+            put_eventually(&world, "n1", "other", b"v").await;
+        }
+        world.network.heal();
+        let mut last = None;
+        while let Some(event) = events.next_event().await {
+            last = event.id.or(last);
+        }
+        let resumed = watch().header("last-event-id", last.unwrap().text);
+        let mut events = resumed.open(&world, "n1", &caller).await.unwrap();
+        events.next_event().await.unwrap();
+        assert_eq!(events.next_event().await.unwrap().name, "reset");
+    });
 }

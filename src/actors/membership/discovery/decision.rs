@@ -7,8 +7,9 @@
 //! | this node or a listed one has not listened for callers yet | listen |
 //! | none of these | bootstrap if this is the bootstrap node, otherwise wait |
 //!
-//! The bootstrap node is the first entry of `cluster`, or a node without that list that may found a cluster. If the nodes order their
-//! lists differently, several are first in their own, and the one with the lowest ID bootstraps.
+//! The bootstrap node is the first entry of `cluster`, or a node without that list that may found a cluster. There are several if
+//! the nodes order their lists differently, or all have `bootstrap`. Of two that know each other, the one with the lower ID
+//! bootstraps. A node also yields to one that does not know it.
 
 use super::DiscoveryTargets;
 use crate::actors::membership::contact::Contact;
@@ -23,7 +24,7 @@ pub(super) enum ProbeResult {
     Own,
     /// The node belongs to a cluster.
     Member(Contact),
-    /// The node belongs to no cluster. An HTTP seed and release 0.8 do not say what they intend.
+    /// The node belongs to no cluster. Release 0.8 does not say what it intends.
     NoCluster(Option<(NodeId, Intent)>),
     Unreachable(String),
     /// A member of a cluster has called this node, but does not say now whether it has meant this one.
@@ -56,13 +57,14 @@ pub(super) fn intent_of(
     let is_expected_elsewhere = results
         .iter()
         .any(|(_, it)| matches!(it, ProbeResult::Member(_) | ProbeResult::SilentCaller(_)));
-    Intent { has_listened, is_expected_elsewhere, may_bootstrap }
+    let known_nodes = empty_nodes(results).map(|(_, node_id, _)| node_id).collect();
+    Intent { has_listened, is_expected_elsewhere, may_bootstrap, known_nodes }
 }
 
 pub(super) fn next_step(
     targets: &DiscoveryTargets,
     own_id: NodeId,
-    own: Intent,
+    own: &Intent,
     results: &[(String, ProbeResult)],
 ) -> Step {
     if own.may_bootstrap && planted(PlantedBug::FounderAsksNobody) {
@@ -78,17 +80,13 @@ pub(super) fn next_step(
     if let Some(reason) = find_obstacle(own, results) {
         return Step::Wait(reason);
     }
-    let others = || {
-        results.iter().filter_map(|(address, result)| match result {
-            ProbeResult::NoCluster(Some((node_id, intent))) => Some((address, *node_id, *intent)),
-            _ => None,
-        })
-    };
     let compares =
         !planted(PlantedBug::FoundersNotCompared) && !planted(PlantedBug::EachNodeFounds);
-    let founder = others()
-        .find(|(_, id, it)| it.may_bootstrap && (!own.may_bootstrap || *id < own_id && compares));
-    let is_anyone_listening = others().any(|(.., it)| !it.has_listened);
+    let founder = empty_nodes(results).find(|(_, node_id, other)| {
+        let has_precedence = *node_id < own_id || !other.known_nodes.contains(&own_id);
+        other.may_bootstrap && (!own.may_bootstrap || has_precedence && compares)
+    });
+    let is_anyone_listening = empty_nodes(results).any(|(.., it)| !it.has_listened);
     match founder {
         Some((address, ..)) => {
             Step::Listen(format!("{PREFIX}: waiting for {address} to bootstrap one"))
@@ -101,8 +99,18 @@ pub(super) fn next_step(
     }
 }
 
+/// Returns the address, the ID and the intent of each node that has told one.
+fn empty_nodes(
+    results: &[(String, ProbeResult)],
+) -> impl Iterator<Item = (&String, NodeId, &Intent)> {
+    results.iter().filter_map(|(address, result)| match result {
+        ProbeResult::NoCluster(Some((node_id, intent))) => Some((address, *node_id, intent)),
+        _ => None,
+    })
+}
+
 /// Returns why a cluster may exist although no node has shown one.
-fn find_obstacle(own: Intent, results: &[(String, ProbeResult)]) -> Option<String> {
+fn find_obstacle(own: &Intent, results: &[(String, ProbeResult)]) -> Option<String> {
     let mut unreachable = Vec::new();
     for (address, result) in results {
         match result {

@@ -12,7 +12,7 @@ const OWN_ID: NodeId = 5;
 const NEW: ProbeResult = ProbeResult::NoCluster(None);
 
 fn decide(targets: &DiscoveryTargets, results: &[(String, ProbeResult)]) -> Step {
-    next_step(targets, OWN_ID, intent_of(targets, results, true), results)
+    next_step(targets, OWN_ID, &intent_of(targets, results, true), results)
 }
 
 /// One name with several IP addresses. Each address's target string determines how the node there responds.
@@ -29,11 +29,11 @@ impl Seeds for OneName {
         Box::pin(async { Ok(()) })
     }
 
-    fn cluster(&self, target: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
+    fn cluster(&self, target: &str) -> BoxFuture<'static, Result<SeedState, String>> {
         Box::pin(std::future::ready(match target {
-            "member" => Ok(Some(Cluster::default())),
+            "member" => Ok(SeedState::Member(Cluster::default())),
             "down" => Err("refused".into()),
-            _ => Ok(None),
+            _ => Ok(SeedState::NoCluster { raft_addr: Some(target.into()) }),
         }))
     }
 
@@ -51,7 +51,7 @@ async fn every_address_of_a_seed_is_probed() {
         ..DiscoveryTargets::default()
     };
     let step = async |nodes: &'static [(&'static str, &'static str)]| {
-        decide(&bootstrap, &probe_seed(&OneName(nodes), "peers", false).await)
+        decide(&bootstrap, &probe_seed(&OneName(nodes), "peers", false, async |_| NEW).await)
     };
     let joins = Step::Join(vec![Contact::Http("member".into())]);
     assert_eq!(step(&[("10.0.0.1", "new"), ("10.0.0.2", "member")]).await, joins);
@@ -137,22 +137,23 @@ fn first_node_of_a_list_considers_the_intent_of_the_others() {
         step(&list, &[ProbeResult::Own, ProbeResult::NoCluster(Some((node_id, intent)))])
     };
     let settled = Intent { has_listened: true, ..Intent::default() };
-    assert_eq!(beside(1, settled), Step::Bootstrap);
+    assert_eq!(beside(1, settled.clone()), Step::Bootstrap);
     std::assert_matches!(beside(1, Intent::default()), Step::Listen(_));
     std::assert_matches!(
-        beside(1, Intent { is_expected_elsewhere: true, ..settled }),
+        beside(1, Intent { is_expected_elsewhere: true, ..settled.clone() }),
         Step::Wait(_)
     );
-    let rival = Intent { may_bootstrap: true, ..settled };
-    assert_eq!(beside(OWN_ID + 1, rival), Step::Bootstrap);
-    std::assert_matches!(beside(OWN_ID - 1, rival), Step::Listen(_));
+    let rival = |known_nodes| Intent { may_bootstrap: true, known_nodes, ..settled };
+    assert_eq!(beside(OWN_ID + 1, rival(vec![OWN_ID])), Step::Bootstrap);
+    std::assert_matches!(beside(OWN_ID + 1, rival(Vec::new())), Step::Listen(_));
+    std::assert_matches!(beside(OWN_ID - 1, rival(vec![OWN_ID])), Step::Listen(_));
 }
 
 #[test]
 fn node_without_a_list_listens_and_yields_to_a_caller() {
     let alone = DiscoveryTargets { founds: true, ..DiscoveryTargets::default() };
     std::assert_matches!(
-        next_step(&alone, OWN_ID, intent_of(&alone, &[], false), &[]),
+        next_step(&alone, OWN_ID, &intent_of(&alone, &[], false), &[]),
         Step::Listen(_)
     );
     assert_eq!(step(&alone, &[]), Step::Bootstrap);

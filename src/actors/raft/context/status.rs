@@ -53,6 +53,7 @@ impl Context {
             not_ready: readiness::reasons(self, &identity, &metrics, applied, leader.as_ref()),
             leader,
             node_name: identity.name,
+            raft_addr: (self.peers.dialer().info)().raft_addr,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
             db_file_bytes: usage.file_bytes,

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::actors::raft::context::Context;
 use crate::sync::Mutex;
+use crate::types::NodeId;
 
 /// The time for which requests wait for the next step of a decision that is in progress.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -14,7 +15,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The bootstrap state of a node without a cluster, which the other listed nodes query. It travels as JSON, so that a later release can add fields.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Intent {
     /// Whether it has listened for long enough, so that the other fields are final.
@@ -23,6 +24,8 @@ pub(crate) struct Intent {
     pub is_expected_elsewhere: bool,
     /// Whether it bootstraps a cluster if it finds no existing one.
     pub may_bootstrap: bool,
+    /// The nodes without a cluster that it has reached. It yields to none but these.
+    pub known_nodes: Vec<NodeId>,
 }
 
 pub(crate) struct FirstStart {

@@ -15,7 +15,7 @@ pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
         role: role(), term: number(), commit_index: number(), applied_index: number(), revision: number(),
         cluster_id: text(), version: text(), db_bytes: number(), db_bytes_live: number(),
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
-        open: flag(), full_members?: list(text()), state?: text(), waiting_for?: list(text()),
+        open: flag(), raft_address?: text(), full_members?: list(text()), state?: text(), waiting_for?: list(text()),
         compression?: object(fields! {
             setting: one_of(&["value", "dictionary", "off"]), ratio: or_null(json!({ "type": "number" })),
             plain_bytes: number(), stored_bytes: number(), dictionaries: number(), error: or_null(text()),

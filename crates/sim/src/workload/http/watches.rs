@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::features::Choose;
 use crate::group::Observer;
-use crate::http::{Event, Request, expected};
+use crate::http::{Event, Position, Request, expected};
 use crate::workload::{Workload, admin};
 
 const MAX_CONNECTION_MS: usize = 2_000;
@@ -18,14 +18,18 @@ const MAX_CONNECTION_MS: usize = 2_000;
 struct Watch {
     prefix: &'static str,
     is_initial: bool,
-    /// The revision up to which all events have arrived.
-    position: Option<Revision>,
+    /// The header `Accept`, which selects the form of the IDs.
+    media_type: &'static str,
+    /// The position up to which all events have arrived.
+    position: Option<Position>,
 }
 
 impl Workload {
     pub(super) async fn run_http_watch(&self) {
         let is_initial = self.world.random.one_in(2);
-        let mut watch = Watch { prefix: self.random_busy_prefix(), is_initial, position: None };
+        let media_type = self.world.random.pick(&["text/event-stream", "*/*"]);
+        let mut watch =
+            Watch { prefix: self.random_busy_prefix(), is_initial, media_type, position: None };
         while !self.is_stopped() {
             let (node, lifetime) = (self.random_node(), self.duration_below(MAX_CONNECTION_MS));
             if let Ok(Err(message)) = timeout(lifetime, self.follow(&node, &mut watch)).await {
@@ -43,9 +47,10 @@ impl Workload {
         let mut request = Request::get(format!(
             "/watch?prefix={}&prev&initial={}",
             watch.prefix, watch.is_initial
-        ));
-        if let Some(position) = watch.position {
-            request = request.header("last-event-id", position);
+        ))
+        .header("accept", watch.media_type);
+        if let Some(position) = &watch.position {
+            request = request.header("last-event-id", &position.text);
         }
         let Ok(mut response) = request.open(&self.world, node, &admin()).await else {
             return Ok(());
@@ -67,11 +72,11 @@ impl Workload {
                     pending.push(data);
                 }
             }
-            if let Some(id) = id.filter(|id| *id > 0 || !watch.is_initial) {
+            if let Some(id) = id.filter(|id| id.revision > 0 || !watch.is_initial) {
                 self.findings.checked(pending.len() as u64);
                 expected::check(
                     &std::mem::take(&mut pending).into(),
-                    &self.events_until(id, watch)?,
+                    &self.events_until(id.revision, watch)?,
                     &self.deadlines,
                 )?;
                 watch.position = Some(id);
@@ -86,7 +91,7 @@ impl Workload {
 
     fn events_until(&self, id: Revision, watch: &Watch) -> Result<Value, String> {
         let state = self.reference.state_at(id)?;
-        let position = match watch.position {
+        let position = match watch.position.as_ref().map(|it| it.revision) {
             None if watch.is_initial => return Ok(expected::items(&state, watch.prefix)),
             None => id,
             Some(position) if position > id => return Err(format!("the ID fell to {id}")),
