@@ -72,11 +72,15 @@ impl KvsNodes {
     /// Starts a node with additional environment variables.
     pub fn start_with(&mut self, id: usize, environment: &[(&str, String)]) {
         let log = File::create(self.work_dir.path().join(format!("log-{id}"))).unwrap();
-        let mut command = Command::new(self.work_dir.path().join("kvs"));
+        let link = self.work_dir.path().join("kvs");
+        // Release 0.8 refuses the setting.
+        let is_current =
+            fs::read_link(&link).unwrap() == Path::new(env!("CARGO_BIN_EXE_conure-db"));
+        let mut command = Command::new(link);
         command
             .env_clear()
             .envs(conure_harness::node::worker_environment())
-            .envs([conure_harness::node::NO_LISTENING])
+            .envs(is_current.then_some(conure_harness::node::NO_LISTENING))
             .current_dir(self.work_dir.path())
             .stderr(log)
             .arg(format!("node{id}.yaml"));
