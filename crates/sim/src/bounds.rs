@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep};
 use super::environment::options;
 use super::operator::Operator;
 
-/// Connections from a node to each peer: one per class of traffic (lane), one for monitoring, and one to identify the peer.
-const CONNECTIONS_PER_PEER: u64 = 6;
+/// Connections from a node to each peer: one per class of traffic (lane), one for monitoring, one to identify the peer, and one on which a
+/// node without a leader compares its history.
+const CONNECTIONS_PER_PEER: u64 = 7;
 
 /// Each request queue of a node (to peers, from peers, for the Raft actor, for the log) may hold this many requests per
 /// peer, plus `QUEUE_MARGIN` for up to eight clients. A connection may take seven seconds to fail, and abandoned
