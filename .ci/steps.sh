@@ -123,7 +123,7 @@ step_python_lints() {
     python3 -c 'import ensurepip, venv' || skip 'Python cannot create a virtual environment (see .ci/setup)'
     cd tests/deployment/charts || exit
     use_python_environment requirements.txt
-    local sources=(. ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report ../../../deploy/manual)
+    local sources=(. ../guest ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report ../../../deploy/manual)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary "${sources[@]}"
@@ -325,6 +325,13 @@ step_memory() {
     CONUREDB_TEST_CGROUP=$group cargo_test --test integration -- etcd::memory:: --test-threads=1 --nocapture || status=$?
     find "$group" -depth -type d -delete
     return "$status"
+}
+
+step_guest() {
+    local reason
+    reason=$(tests/deployment/guest.sh --check 2>&1) || skip "$reason"
+    build_release
+    tests/deployment/guest.sh "$RELEASE"
 }
 
 step_short_conformance() {

@@ -149,6 +149,9 @@
 # The memory that the node divides into its budgets, at least 64MiB. 0 means that of the machine or container.
 #memory_bytes: 0
 
+# The memory that the node can count on, such as a pod's request. It divides that, but at least what its settings need. 0 means none.
+#memory_request_bytes: 0
+
 # The size of the store from which writes that grow it are refused, at least 1MiB. 0 means no limit.
 #quota_bytes: 0
 
@@ -208,7 +211,7 @@ timeouts:
   # How long a node waits for requests in flight when it shuts down.
   #shutdown: 10s
 
-  # How long a node behind a load balancer waits at most for its clients to leave, before it stops or is removed.
+  # How long a node behind a load balancer waits for its clients to leave, before it stops or is removed.
   #drain: 8s
 
 # ── Raft and storage ────────────────────────────────────────────────────────────────────────────────────────────────

@@ -6,7 +6,7 @@ voters:
     # If empty, the cluster's default storage class.
     storageClassName: ""
   # The memory request and limit are 512Mi, unless you name either, or `config` sizes the cache, values, connections or watches.
-  # A node stays within its limit, which should be at least 256Mi (docs/SIZING.md). Without one, it plans for the whole machine.
+  # A node stays within its limit, which should be at least 256Mi (docs/SIZING.md). Without one, it plans for its request.
   resources:
     requests: { cpu: 100m }
 

@@ -59,6 +59,12 @@
 {{- if (.Values.encryption).keySecret }}
   {{- $env = append $env (dict "name" "CONURE_ENCRYPTION_KEY_FILE" "value" "/etc/conuredb/encryption/key") }}
 {{- end }}
+{{- $nodes := include "conuredb.nodes" . | fromYaml }}
+{{- $resources := include "conuredb.nodeResources" (dict "resources" $nodes.resources "config" .Values.config) | fromYaml }}
+{{- if not ($resources.limits).memory }}
+  {{- $request := dict "resourceFieldRef" (dict "resource" "requests.memory" "divisor" "1") }}
+  {{- $env = append $env (dict "name" "CONURE_MEMORY_REQUEST_BYTES" "valueFrom" $request) }}
+{{- end }}
 {{- if .Values.joinExisting }}
   {{- $env = append $env (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}
 {{- else }}

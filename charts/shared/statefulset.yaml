@@ -57,6 +57,9 @@ spec:
             {{- end }}
             - { name: raft, containerPort: {{ .Values.service.raftPort }} }
           resources: {{ include "conuredb.nodeResources" (dict "resources" $nodes.resources "config" .Values.config) | nindent 12 }}
+          # A node divides its memory when it starts.
+          resizePolicy:
+            - { resourceName: memory, restartPolicy: RestartContainer }
           lifecycle:
             preStop:
               # Wait until the pod is removed from the Service. After SIGTERM, the node closes the open connections one by one.

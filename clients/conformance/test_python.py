@@ -206,6 +206,24 @@ def test_mirror_ends_when_it_is_closed_or_dropped(db, cluster, key):
     until(lambda: all("\nconuredb_watchers 0\n" in node.call("GET", "/metrics").text for node in cluster))
 
 
+def test_name_that_seems_to_be_missing_keeps_its_addresses(cluster, key, monkeypatch):
+    host, lookups, real = "missing.internal", [], socket.getaddrinfo
+
+    def look_up(name, *args, **kwargs):
+        if name == host:
+            lookups.append(name)
+            if len(lookups) > 1:
+                raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+            name = httpx.URL(cluster.urls[0]).host
+        return real(name, *args, **kwargs)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    for _ in range(3):
+        with Client(str(httpx.URL(cluster.urls[0]).copy_with(host=host))) as db:
+            db.put(key, "1")
+    assert len(lookups) > 1
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 def test_connections_use_the_last_answer_while_lookups_hang(cluster, key, monkeypatch, is_async):
     host, lookups, is_over, real = f"node-{is_async}.internal".lower(), [], threading.Event(), socket.getaddrinfo

@@ -13,6 +13,9 @@ const (
 	slowLookup = 250 * time.Millisecond
 	// nextAddressDelay is the time after which another address of a name is tried too (RFC 8305).
 	nextAddressDelay = 250 * time.Millisecond
+	// missingNamePeriod is the time for which the addresses of a name that seems not to exist stay in use. With
+	// myhostname in nsswitch.conf, that is how the C library reports an outage of the name servers.
+	missingNamePeriod = 5 * time.Minute
 )
 
 // names resolves host names apart from connecting, and keeps the last answers. If the first of two name servers is down,
@@ -28,6 +31,7 @@ type name struct {
 	addresses           []string
 	err                 error
 	isAnswered, wasSlow bool
+	missingSince        time.Time
 	pending             chan struct{} // closed at the end of the lookup in progress
 }
 
@@ -68,15 +72,19 @@ func (n *names) resolve(ctx context.Context, host string) ([]string, error) {
 	return entry.addresses, entry.err
 }
 
-// refresh keeps the last addresses if the lookup fails, unless the name does not exist.
+// refresh keeps the last addresses if the lookup fails, unless the name has not existed for missingNamePeriod.
 func (n *names) refresh(host string, entry *name) {
 	started := time.Now()
 	addresses, err := n.lookup(context.Background(), host)
 	var dnsError *net.DNSError
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if err == nil || len(entry.addresses) == 0 || errors.As(err, &dnsError) && dnsError.IsNotFound {
-		entry.addresses, entry.err = addresses, err
+	isMissing := errors.As(err, &dnsError) && dnsError.IsNotFound
+	if isMissing && entry.missingSince.IsZero() {
+		entry.missingSince = started
+	}
+	if err == nil || len(entry.addresses) == 0 || isMissing && started.Sub(entry.missingSince) >= missingNamePeriod {
+		entry.addresses, entry.err, entry.missingSince = addresses, err, time.Time{}
 	}
 	entry.isAnswered, entry.wasSlow = true, time.Since(started) >= slowLookup
 	close(entry.pending)

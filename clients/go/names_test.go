@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"testing"
+	"time"
 )
 
 func TestConnectionUsesTheLastAnswerWhileALookupHangsOrFails(t *testing.T) {
@@ -25,7 +26,7 @@ func TestConnectionUsesTheLastAnswerWhileALookupHangsOrFails(t *testing.T) {
 		conn, err := n.dial(context.Background(), "tcp", "node:"+port)
 		return err == nil && conn.Close() == nil
 	}
-	for _, result := range []error{nil, &net.DNSError{IsTimeout: true}} {
+	for _, result := range []error{nil, &net.DNSError{IsTimeout: true}, &net.DNSError{IsNotFound: true}} {
 		results <- result
 		if !connects() {
 			t.Fatalf("no connection after the result %v", result)
@@ -37,6 +38,9 @@ func TestConnectionUsesTheLastAnswerWhileALookupHangsOrFails(t *testing.T) {
 	if !connects() {
 		t.Fatal("no connection while a lookup hangs")
 	}
+	n.mu.Lock()
+	n.byHost["node"].missingSince = time.Now().Add(-missingNamePeriod)
+	n.mu.Unlock()
 	results <- &net.DNSError{IsNotFound: true}
 	for {
 		if _, err := n.resolve(context.Background(), "node"); err != nil {

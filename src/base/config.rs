@@ -158,6 +158,8 @@ pub struct Config {
     pub workers: usize,
     /// The memory that the node divides into its budgets; 0 for that of the machine or of the process's cgroup.
     pub memory_bytes: u64,
+    /// The memory that the node can count on without a limit, such as a pod's request; 0 if there is none.
+    pub memory_request_bytes: u64,
     /// The size of the store from which writes that grow it are refused; 0 for no limit.
     pub quota_bytes: u64,
     /// The setting `storage.compression`.
@@ -303,6 +305,7 @@ impl Default for Config {
             log_slow_request: Duration::from_secs(1),
             workers: 0,
             memory_bytes: 0,
+            memory_request_bytes: 0,
             quota_bytes: 0,
             compression: Compression::default(),
             encryption_key: None,

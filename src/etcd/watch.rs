@@ -50,6 +50,11 @@ pub(crate) async fn watch(
         let Ok(slots) = responses.reserve_many(responses.max_capacity()).await else {
             return Ok(());
         };
+        tokio::select! {
+            biased;
+            () = call.until_large_message_is_sent() => {}
+            () = responses.closed() => return Ok(()),
+        }
         let response = tokio::select! {
             request = requests.next(), if !is_half_closed && watches.accepts_requests() => {
                 match request {

@@ -12,6 +12,7 @@
 //! refused unauthenticated clients, because they would let anyone fill the disk. The next line that is written reports
 //! how many were suppressed. The metrics count every request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use super::Frontend;
 use super::access_control::{Principal, RequiredPermission};
 use super::request_key::RequestKey;
 use super::top::{OpenRequest, Registration};
-use super::trace::RequestContext;
+use super::trace::{self, RequestContext};
 use crate::logs::{AUDIT, Audit};
 use crate::metrics::InFlight;
 use crate::sync::Mutex;
@@ -263,6 +264,18 @@ impl LogField {
         }
         LogField { text, len_bytes: raw.len().saturating_sub(2 * escapes) }
     }
+}
+
+/// Logs why the response to the current request has ended in the middle. Its client may only see that it is incomplete.
+pub(crate) fn log_aborted_response(cause: &str, client: SocketAddr, state: &Frontend) {
+    let Some(suppressed) = state.aborted_log_limiter.admit(MAX_SLOW_LINES, Instant::now()) else {
+        return;
+    };
+    if suppressed > 0 {
+        log::warn!("suppressed log lines for {suppressed} more aborted responses");
+    }
+    let id = trace::id().unwrap_or_default();
+    log::warn!("aborted a response after it had begun: {cause}; id={id} client={client}");
 }
 
 /// A per-second limit on log lines.

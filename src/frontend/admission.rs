@@ -12,13 +12,17 @@
 //!
 //! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
 //!
-//! Connections, streams and watches share a budget of memory (`clients`).
+//! Connections, streams and watches share a budget of memory (`clients`). It also takes over the memory of slow transfers
+//! (`slow_clients`).
 //!
 //! Traffic between the members of an eventually consistent store also has its own budget, so that members and clients
 //! cannot starve each other.
 
+mod arriving_body;
 mod byte_budget;
 mod clients;
+mod slow_clients;
+mod unsent;
 mod waiting_room;
 
 use std::sync::Arc;
@@ -26,9 +30,12 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::arriving_body::ArrivingBody;
 use self::byte_budget::ByteBudget;
-pub(crate) use self::byte_budget::{ArrivingBody, MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
+pub(crate) use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
+pub(crate) use self::slow_clients::{Pace, SlowClients, Transfer};
+pub(crate) use self::unsent::{MAX_UNMONITORED_BYTES, ResponseMemory, TooSlow, Unsent};
 pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;
 use super::reads::LongScans;
@@ -94,8 +101,8 @@ impl Admission {
         let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
         let waiting = WaitingRoom::new(memory, &clients);
         let byte_budget = |total_bytes, reserve_bytes| {
-            let (uncounted_bytes, waiting) = (memory.uncounted_body_bytes(), waiting.clone());
-            ByteBudget::new(total_bytes, reserve_bytes, uncounted_bytes, waiting, metrics.clone())
+            let (waiting, slow) = (waiting.clone(), clients.slow.clone());
+            ByteBudget::new(total_bytes, reserve_bytes, memory, waiting, slow, metrics.clone())
         };
         Admission {
             reads: permits(options.limits.max_inflight_reads),
@@ -106,7 +113,6 @@ impl Admission {
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
-            clients,
             bytes: byte_budget(budget_bytes, reserve_bytes),
             member_bytes: byte_budget(memory.replication_bytes(), 0),
             responses: ResponseBudget::new(
@@ -114,6 +120,7 @@ impl Admission {
                 memory.small_response_bytes().min(budget_bytes / 4),
                 metrics.clone(),
             ),
+            clients,
             waiting,
             metrics,
         }

@@ -6,25 +6,45 @@
 //! A connection also needs its memory, from a budget that all clients share (`admission::clients`). The first few
 //! of each API are outside it, for the same reason.
 //!
-//! A server accepts a connection first and then waits for its permit, so that a client who waits is noticed. The server
-//! must bound the number of these connections, and leave further ones in the kernel's backlog.
+//! At a limit, the connections that have been idle longest make room (`activity`). Meanwhile, or if none is idle, a new connection
+//! waits in the `lobby`, where probes are answered. While any waits, HTTP/1.1 clients give up their connections after each response.
+
+mod activity;
+mod lobby;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
+use tokio::time::{sleep, timeout};
 
+use self::activity::{Activity, Entry};
+pub(crate) use self::activity::{Api, Busy, OpenConnections};
+use self::lobby::Lobby;
 use super::Frontend;
+use super::refusal::Refusal;
 use crate::memory::{self, Charge};
 use crate::metrics::{Limit, Metrics};
 
 /// The descriptors that each API leaves to the other, but at most a quarter of the budget.
 const LEFT_TO_OTHER_API: usize = 64;
 
-/// The interval at which a waiting connection reports the limit again.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a waiting connection looks for an idle one again, and reports the limit if there is none.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The lobby has one place for this many descriptors of the budget, within the bounds below. The binary reserves them.
+const DESCRIPTORS_PER_PLACE: usize = 256;
+const MIN_PLACES: usize = 4;
+const MAX_PLACES: usize = 64;
+
+/// The requests of one connection that may wait in the lobby.
+const MAX_WAITING_REQUESTS: usize = 64;
+
+/// The time that a refused connection has for a request, which may still be a probe.
+const LAST_REQUEST_TIME: Duration = Duration::from_secs(2);
 
 /// The file descriptors that a node's client connections may use.
 pub(crate) struct DescriptorBudget {
@@ -44,79 +64,211 @@ impl DescriptorBudget {
 
 /// The connection limit of one API.
 pub(crate) struct ConnectionLimit {
-    /// A connection needs a permit of each, in this order.
-    pools: Vec<Pool>,
-    /// The budget for the memory of connections, unless they are outside it.
-    memory: Option<Arc<memory::Pool>>,
+    api: Api,
+    /// A connection needs a permit of its API, and then one of the descriptors that the APIs share.
+    own: Pool,
+    shared: Option<Pool>,
+    /// The budget for the memory of connections.
+    memory: Arc<memory::Pool>,
     /// The slots of the connections that are outside that budget.
     exempt: Arc<Semaphore>,
+    open: Arc<OpenConnections>,
+    lobby: Lobby,
     metrics: Arc<Metrics>,
 }
 
 /// The right to keep one connection open.
-pub(crate) struct ConnectionPermit {
-    _slots: Vec<OwnedSemaphorePermit>,
-    _memory: Option<Charge>,
+struct ConnectionPermit {
+    _slots: [Option<OwnedSemaphorePermit>; 3],
+    memory: Option<Charge>,
+}
+
+/// A connection that has been accepted, with its permit or with a place in the lobby.
+pub(crate) struct Admitted {
+    pub handle: ConnectionHandle,
+    ticket: Ticket,
+}
+
+enum Ticket {
+    Permit(ConnectionPermit),
+    Place(OwnedSemaphorePermit, BoxFuture<'static, ConnectionPermit>),
+}
+
+/// What the requests of a connection know about its standing.
+#[derive(Clone)]
+pub(crate) struct ConnectionHandle {
+    limit: Arc<ConnectionLimit>,
+    activity: Arc<Activity>,
+    /// For a connection that began in the lobby: whether it got its permit, once that is decided.
+    has_permit: Option<Arc<SetOnce<bool>>>,
 }
 
 impl ConnectionLimit {
-    pub(crate) fn of_api(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
+    /// Creates the limit of an API. That of the monitoring ports is outside all budgets, so that it passes when clients have used
+    /// those up.
+    pub(crate) fn new(api: Api, frontend: &Frontend, max_connections: usize) -> Arc<Self> {
         let DescriptorBudget { shared, max_per_api } = &frontend.descriptors;
-        let own = if max_connections < *max_per_api {
-            Pool::new(max_connections, Limit::Connections)
+        let (own, shared) = if api == Api::Monitoring {
+            (Pool::new(max_connections, Limit::MonitoringConnections), None)
+        } else if max_connections < *max_per_api {
+            (Pool::new(max_connections, Limit::Connections), Some(shared.clone()))
         } else {
-            Pool::new(*max_per_api, Limit::OpenFiles)
+            (Pool::new(*max_per_api, Limit::OpenFiles), Some(shared.clone()))
         };
-        let memory = Some(frontend.admission.clients.pool.clone());
-        ConnectionLimit {
-            pools: vec![own, shared.clone()],
-            memory,
-            exempt: Arc::new(Semaphore::new(LEFT_TO_OTHER_API)),
+        let exempt = if shared.is_some() { LEFT_TO_OTHER_API } else { max_connections };
+        let places = (max_per_api / DESCRIPTORS_PER_PLACE).clamp(MIN_PLACES, MAX_PLACES);
+        Arc::new(ConnectionLimit {
+            api,
+            own,
+            shared,
+            memory: frontend.admission.clients.pool.clone(),
+            exempt: Arc::new(Semaphore::new(exempt)),
+            open: frontend.admission.clients.connections.clone(),
+            lobby: Lobby::new(places, frontend.options.timeouts.request),
             metrics: frontend.metrics.clone(),
-        }
-    }
-
-    /// Creates a limit outside the budget, so that probes pass when clients have used that up.
-    pub(crate) fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
-        let pools = vec![Pool::new(max_connections, Limit::MonitoringConnections)];
-        let (exempt, metrics) = (Arc::new(Semaphore::new(0)), frontend.metrics.clone());
-        ConnectionLimit { pools, memory: None, exempt, metrics }
+        })
     }
 
     /// Returns the most connections that can be open.
     pub(crate) fn capacity(&self) -> usize {
-        self.pools[0].capacity
+        self.own.capacity
     }
 
-    /// Waits until one more connection, which takes `cost_bytes` of memory, may be served.
-    pub(crate) async fn acquire(&self, cost_bytes: usize) -> ConnectionPermit {
-        let mut slots = Vec::with_capacity(self.pools.len());
-        for pool in &self.pools {
-            slots.push(pool.acquire(&self.metrics).await);
-        }
+    /// Waits until one more connection, which takes `cost_bytes` of memory, may be read. The server must bound the number of
+    /// connections that wait here, and leave further ones in the kernel's backlog.
+    pub(crate) async fn admit(self: &Arc<Self>, cost_bytes: usize) -> Admitted {
+        let mut acquiring = self.clone().acquire(cost_bytes).boxed();
+        let ticket = tokio::select! {
+            biased;
+            permit = &mut acquiring => Ticket::Permit(permit),
+            place = self.lobby.take_place() => Ticket::Place(place, acquiring),
+        };
+        let has_permit = matches!(ticket, Ticket::Place(..)).then(Arc::default);
+        let (limit, activity) = (self.clone(), Activity::new());
+        Admitted { handle: ConnectionHandle { limit, activity, has_permit }, ticket }
+    }
+
+    async fn acquire(self: Arc<Self>, cost_bytes: usize) -> ConnectionPermit {
+        let own = self.acquire_slot(&self.own, |other| other.api == self.api).await;
+        let shared = match &self.shared {
+            Some(pool) => Some(self.acquire_slot(pool, |other| other.api != Api::Monitoring).await),
+            None => None,
+        };
         let exempt = self.exempt.clone().try_acquire_owned().ok();
-        let Some(pool) = self.memory.as_ref().filter(|_| exempt.is_none()) else {
-            slots.extend(exempt);
-            return ConnectionPermit { _slots: slots, _memory: None };
-        };
-        let charge = match pool.take_within(cost_bytes, pool.limit_bytes()) {
-            Some(charge) => charge,
-            None => {
-                reporting(pool.clone().take(cost_bytes), Limit::ClientMemory, &self.metrics).await
+        let memory =
+            if exempt.is_some() { None } else { Some(self.acquire_memory(cost_bytes).await) };
+        ConnectionPermit { _slots: [Some(own), shared, exempt], memory }
+    }
+
+    async fn acquire_slot(
+        &self,
+        pool: &Pool,
+        frees_one: impl Fn(&Entry) -> bool,
+    ) -> OwnedSemaphorePermit {
+        if let Ok(permit) = pool.permits.clone().try_acquire_owned() {
+            return permit;
+        }
+        let permit = self.make_room(pool.limit, frees_one, 0, pool.permits.clone().acquire_owned());
+        permit.await.expect("the semaphore is never closed")
+    }
+
+    async fn acquire_memory(&self, len_bytes: usize) -> Charge {
+        if let Some(charge) = self.memory.take_within(len_bytes, self.memory.limit_bytes()) {
+            return charge;
+        }
+        let taking = self.memory.clone().take(len_bytes);
+        self.make_room(Limit::ClientMemory, |other| other.memory_bytes > 0, len_bytes, taking).await
+    }
+
+    /// Closes `eligible` idle connections until `waiting` resolves. Reports `limit` while there is none.
+    async fn make_room<T>(
+        &self,
+        limit: Limit,
+        eligible: impl Fn(&Entry) -> bool,
+        len_bytes: usize,
+        waiting: impl Future<Output = T>,
+    ) -> T {
+        let mut waiting = pin!(waiting);
+        loop {
+            let has_closed = self.open.close_idle(&eligible, len_bytes);
+            self.metrics.limit_reached(if has_closed { Limit::IdleConnections } else { limit });
+            if let Ok(result) = timeout(RETRY_INTERVAL, &mut waiting).await {
+                return result;
             }
-        };
-        ConnectionPermit { _slots: slots, _memory: Some(charge) }
+        }
     }
 }
 
-/// Waits for `waiting`, and reports `limit` again and again meanwhile.
-async fn reporting<T>(waiting: impl Future<Output = T>, limit: Limit, metrics: &Metrics) -> T {
-    let mut waiting = pin!(waiting);
-    loop {
-        metrics.limit_reached(limit);
-        if let Ok(result) = timeout(REPORT_INTERVAL, &mut waiting).await {
-            return result;
+impl Admitted {
+    /// Runs `serving` until it ends, or until the connection is refused or must make room. It then has `grace` to close in order.
+    pub(crate) async fn serve(self, serving: impl Future, grace: Duration) {
+        let Admitted { handle: ConnectionHandle { limit, activity, has_permit }, ticket } = self;
+        let holding = async {
+            let permit = match ticket {
+                Ticket::Permit(permit) => permit,
+                Ticket::Place(_place, acquiring) => {
+                    // Boxed, because every connection holds this future.
+                    let permit = Box::pin(limit.lobby.wait_for(acquiring)).await;
+                    has_permit.inspect(|decision| _ = decision.set(permit.is_some()));
+                    let Some(permit) = permit else {
+                        return Box::pin(sleep(LAST_REQUEST_TIME)).await;
+                    };
+                    permit
+                }
+            };
+            let memory_bytes = permit.memory.as_ref().map_or(0, Charge::len_bytes);
+            let entry = Entry { activity: activity.clone(), api: limit.api, memory_bytes };
+            let _listed = limit.open.add(entry);
+            loop {
+                activity.until_evicted().await;
+                if !grace.is_zero() {
+                    Box::pin(sleep(grace)).await;
+                }
+                if activity.is_evicted() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = serving => {}
+            () = holding => {}
         }
+    }
+}
+
+impl ConnectionHandle {
+    /// Keeps the connection from being closed as an idle one, until the result is dropped.
+    pub(crate) fn begin_request(&self) -> Busy {
+        self.activity.begin()
+    }
+
+    /// Resolves when the connection must make room.
+    pub(crate) async fn until_evicted(&self) {
+        self.activity.until_evicted().await;
+    }
+
+    /// Returns whether the connection is beyond the limit. Only a probe may be served then, and ends the connection.
+    pub(crate) fn is_in_lobby(&self) -> bool {
+        self.has_permit.as_ref().is_some_and(|decision| decision.get() != Some(&true))
+    }
+
+    /// Returns whether a connection that carries one request at a time should end after this one.
+    pub(crate) fn should_give_way(&self) -> bool {
+        self.is_in_lobby() || self.limit.lobby.has_waiters()
+    }
+
+    /// Waits until the connection is within the limit.
+    pub(crate) async fn wait_for_permit(&self) -> Result<(), Refusal> {
+        let Some(decision) = self.has_permit.as_ref().filter(|_| self.is_in_lobby()) else {
+            return Ok(());
+        };
+        let has_permit = self.activity.requests() <= MAX_WAITING_REQUESTS && *decision.wait().await;
+        has_permit.ok_or_else(|| {
+            let detail = "this node has reached its limit on connections, and none of them is idle; try again later, or use \
+                another member";
+            Refusal::Overloaded(detail.into())
+        })
     }
 }
 
@@ -131,13 +283,5 @@ impl Pool {
     fn new(capacity: usize, limit: Limit) -> Pool {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS);
         Pool { permits: Arc::new(Semaphore::new(capacity)), capacity, limit }
-    }
-
-    async fn acquire(&self, metrics: &Metrics) -> OwnedSemaphorePermit {
-        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
-            return permit;
-        }
-        let permit = reporting(self.permits.clone().acquire_owned(), self.limit, metrics).await;
-        permit.expect("the semaphore is never closed")
     }
 }

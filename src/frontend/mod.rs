@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `options` | limits, timeouts and names from the node's settings |
 //! | `admission` | admission control: limits on requests and bytes in flight |
-//! | `connections` | the limits on connections, and their shared budget of file descriptors |
+//! | `connections` | the limits on connections, and who gives way at them |
 //! | `responses` | the memory budget for responses that wait instead of being refused |
 //! | `json_shape` | measuring JSON before it is parsed |
 //! | `access_control` | all authentication and authorization |
@@ -81,6 +81,7 @@ pub struct Frontend {
     pub(crate) slow_log_limiter: LineLimiter,
     pub(crate) unauthenticated_log_limiter: LineLimiter,
     pub(crate) tls_rejection_log: RejectionLog,
+    aborted_log_limiter: LineLimiter,
     pub(crate) security: Security,
     pub(crate) passwords: Passwords,
     signing_keys: SigningKeys,
@@ -121,6 +122,7 @@ impl Frontend {
             slow_log_limiter: LineLimiter::default(),
             unauthenticated_log_limiter: LineLimiter::default(),
             tls_rejection_log: RejectionLog::default(),
+            aborted_log_limiter: LineLimiter::default(),
             gateway,
             metrics,
             options,

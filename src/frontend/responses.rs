@@ -9,13 +9,15 @@
 //! The holder of the overflow slot never waits for memory, and every response that waits for a pool also queues for
 //! that slot. So waiting responses cannot deadlock, however much memory they already hold, and each is eventually
 //! served.
+//!
+//! The reservation of a slow reader leaves all of these, for the memory of slow clients.
 
 use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::admission::{STEP_BYTES, UNCOUNTED_BYTES};
+use super::admission::{ResponseMemory, STEP_BYTES, SlowClients, UNCOUNTED_BYTES};
 use crate::memory::{self, Charge, Pool};
 use crate::metrics::{Limit, Metrics};
 
@@ -41,6 +43,8 @@ enum Tier {
     Small,
     General,
     Overflow,
+    /// The memory of slow clients, which only [`Reservation::step_aside`] uses.
+    Aside,
 }
 
 impl ResponseBudget {
@@ -66,6 +70,7 @@ impl ResponseBudget {
             Tier::Small => (&self.small, usual_bytes.max(small_bytes / MIN_SMALL_RESERVATIONS)),
             Tier::General => (&self.general, self.general.limit_bytes()),
             Tier::Overflow => return Some((&self.overflow, 1)),
+            Tier::Aside => return None,
         };
         (len_bytes <= max_bytes).then_some((pool, len_bytes))
     }
@@ -102,13 +107,15 @@ impl Reservation {
         }
         self.budget.metrics.limit_reached(Limit::BodyBytes);
         let _waiter = self.budget.metrics.memory.waiter();
-        let share = tokio::select! {
-            biased;
-            share = self.budget.acquire(Tier::Small, len_bytes) => share,
-            share = self.budget.acquire(Tier::General, len_bytes) => share,
-            share = self.budget.acquire(Tier::Overflow, len_bytes) => share,
+        let acquiring = async {
+            tokio::select! {
+                biased;
+                share = self.budget.acquire(Tier::Small, len_bytes) => share,
+                share = self.budget.acquire(Tier::General, len_bytes) => share,
+                share = self.budget.acquire(Tier::Overflow, len_bytes) => share,
+            }
         };
-        self.share = Some(share);
+        self.share = Some(Box::pin(self.budget.metrics.waiting_for_memory(acquiring)).await);
         self.set_len(len_bytes);
     }
 
@@ -122,7 +129,8 @@ impl Reservation {
         if !self.try_move(Tier::General, len_bytes) {
             self.budget.metrics.limit_reached(Limit::BodyBytes);
             let _waiter = self.budget.metrics.memory.waiter();
-            self.share = Some(self.budget.acquire(Tier::General, len_bytes).await);
+            let acquiring = self.budget.acquire(Tier::General, len_bytes);
+            self.share = Some(Box::pin(self.budget.metrics.waiting_for_memory(acquiring)).await);
             self.set_len(len_bytes);
         }
     }
@@ -137,6 +145,19 @@ impl Reservation {
             let tiers = [Tier::Small, Tier::General, Tier::Overflow];
             tiers.into_iter().any(|tier| self.try_move(tier, len_bytes));
         }
+    }
+
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.len_bytes
+    }
+
+    /// Moves the reservation into the memory of slow clients, unless that is full. Returns whether it is out of the budget.
+    pub(crate) fn step_aside(&mut self, slow: &SlowClients) -> bool {
+        if matches!(self.share, None | Some((Tier::Aside, _))) {
+            return true;
+        }
+        let charge = slow.share.try_take(self.len_bytes);
+        charge.map(|charge| self.share = Some((Tier::Aside, charge))).is_some()
     }
 
     /// Moves the reservation out, leaving an empty one.
@@ -183,6 +204,12 @@ impl Reservation {
             self.budget.metrics.http_body_bytes.inc_by(len_bytes as i64 - self.len_bytes as i64);
             self.len_bytes = len_bytes;
         }
+    }
+}
+
+impl ResponseMemory for Reservation {
+    fn is_awaited(&self) -> bool {
+        self.share.as_ref().is_some_and(|(_, charge)| charge.pool().has_waiters())
     }
 }
 

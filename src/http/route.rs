@@ -22,6 +22,7 @@ use super::admin::{cluster, log_level, users};
 use super::contract::{self, Endpoint, Resource};
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::RequestBody;
+use super::protocol::connection::Control;
 use super::protocol::cors;
 use super::protocol::headers::{REQUEST_ID, SERVED_BY};
 use super::protocol::target::{self, Params};
@@ -37,6 +38,9 @@ use crate::frontend::{protected_mode, trace};
 
 /// Health probes, which need no client certificate because a kubelet cannot present one.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
+
+/// The other paths that are served beyond the limit on connections, so that monitoring and `doctor` can report it.
+const DIAGNOSTICS: [&str; 4] = ["/health", "/metrics", "/status", "/cluster/health"];
 
 /// The paths that the setting `local_status` opens to loopback clients.
 const LOCAL_STATUS: [&str; 3] = ["/status", "/raft/config", "/raft/stats"];
@@ -85,7 +89,14 @@ pub(crate) async fn serve(
         },
     );
     let certificate = request.conn_data::<Arc<ClientCertificate>>();
+    let connection = request.conn_data::<Control>();
     let handling = async {
+        if let Some(connection) = connection.filter(|it| it.handle().is_in_lobby())
+            && (is_metastore || !PROBES.contains(&path) && !DIAGNOSTICS.contains(&path))
+        {
+            let _paused = connection.pause_reading();
+            Box::pin(connection.handle().wait_for_permit()).await?;
+        }
         check_header_size(&request, state.options.limits.max_header_bytes)?;
         let restrictions = listener::restrictions(&request, state);
         host::check(restrictions, hosts(&request), state).await?;
@@ -187,8 +198,8 @@ pub(crate) async fn serve(
     {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
-    // The load balancer gives the client's next connection to another node.
-    if state.drain.note_request(required == RequiredPermission::Keys) {
+    // A load balancer gives the client's next connection to another node. Without one, the client queues behind those that wait.
+    if state.drain.is_in_progress() || connection.is_some_and(|it| it.handle().should_give_way()) {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
     // A watcher that was refused must not keep the memory that is left for new connections.

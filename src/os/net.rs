@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -13,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::client::resolver::Resolver;
+use crate::memory::{BoundedSocket, MemoryPlan, Pool, SocketBudget};
 use crate::platform;
 use conure_base::config::{HostPort, HttpAddr};
 use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
@@ -20,6 +22,23 @@ use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
 /// The listen backlog, which the kernel caps at `net.core.somaxconn`. All clients of a failed node reconnect at once,
 /// and a connection that finds the backlog full is retried only a second later.
 const BACKLOG: i32 = 4_096;
+
+/// The size with which the buffers of a socket between nodes start, as they do in Linux.
+const PEER_SOCKET_BYTES: usize = 128 << 10;
+
+/// The budget of the sockets between nodes. Clients have their own, so that they cannot slow down replication.
+static PEER_SOCKETS: OnceLock<SocketBudget> = OnceLock::new();
+
+/// Bounds the sockets between nodes by the plan of this process. It has no effect after the first connection.
+pub fn fit_into(plan: &MemoryPlan) -> &'static SocketBudget {
+    let pool = || Pool::new(plan.peer_socket_bytes());
+    PEER_SOCKETS.get_or_init(|| SocketBudget::new(PEER_SOCKET_BYTES, pool()))
+}
+
+/// Bounds the buffers of a connection to another node.
+pub(super) fn bounded(stream: TcpStream) -> BoundedSocket {
+    PEER_SOCKETS.get().unwrap_or_else(|| fit_into(&MemoryPlan::assumed())).bound(stream)
+}
 
 /// Listens on the first address of `host:port` that can be bound. `[::]` also accepts IPv4 connections, regardless of
 /// `net.ipv6.bindv6only`.
@@ -80,19 +99,21 @@ pub(super) fn prepare(address: &str) -> BoxFuture<'static, ()> {
     }
 }
 
-async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = address.parse() {
-        return Ok(vec![address]);
-    }
-    let HostPort { host, port } = address
-        .parse()
-        .map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, format!("{address}: {why}")))?;
-    Resolver::system().resolve(&host, port).await
+fn parse(address: &str) -> io::Result<HostPort> {
+    let invalid = |why| io::Error::new(io::ErrorKind::InvalidInput, format!("{address}: {why}"));
+    address.parse().map_err(invalid)
 }
 
 /// Connects to `host:port`. The addresses of the name are tried until one accepts.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = connect_first(look_up(address).await?, TcpStream::connect).await?;
+    let addresses = match address.parse() {
+        Ok(address) => vec![address],
+        Err(_) => {
+            let HostPort { host, port } = parse(address)?;
+            Resolver::system().resolve_peer(&host, port).await?
+        }
+    };
+    let stream = connect_first(addresses, TcpStream::connect).await?;
     // Requests are small and latency-sensitive, so disable Nagle's algorithm.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -104,7 +125,7 @@ const MAX_ADDRESSES: usize = 256;
 /// Returns the distinct addresses of `host:port` or of an HTTP base URL, or none if the lookup fails.
 pub(super) async fn resolve(address: String) -> Vec<SocketAddr> {
     let Ok(address) = address.parse::<HttpAddr>() else { return Vec::new() };
-    let found = look_up(&address.at.to_string()).await;
+    let found = Resolver::system().resolve(&address.at.host, address.at.port).await;
     let distinct: BTreeSet<SocketAddr> = found.into_iter().flatten().collect();
     distinct.into_iter().take(MAX_ADDRESSES).collect()
 }
@@ -178,7 +199,7 @@ impl Network for TcpNetwork {
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let address = address.to_string();
-        Box::pin(async move { Ok(Box::new(connect(&address).await?) as Box<dyn Stream>) })
+        Box::pin(async move { Ok(Box::new(bounded(connect(&address).await?)) as Box<dyn Stream>) })
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
@@ -204,7 +225,7 @@ impl Listener for OsListener {
             let (stream, from) = self.socket.accept().await?;
             // On macOS this fails if the peer has already reset the connection.
             let _ = stream.set_nodelay(true);
-            Ok(Incoming::plain(Box::new(stream), from.to_string()))
+            Ok(Incoming::plain(Box::new(bounded(stream)), from.to_string()))
         })
     }
 

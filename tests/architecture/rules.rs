@@ -189,6 +189,7 @@ pub const UNSAFE: &[(&str, &str)] = &[
         "src/base/platform/linux.rs",
         "advice on memory and resizing a mapping, which have no safe API",
     ),
+    ("src/base/platform/linux/sockets.rs", "socket options that have no safe API"),
     ("src/storage/platform/linux.rs", "advice on memory, which has no safe API"),
     ("src/storage/platform/portable.rs", "replacing a mapping, which has no safe API"),
     (

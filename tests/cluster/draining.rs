@@ -86,12 +86,7 @@ async fn etcd_client_is_served_and_asked_to_reconnect() {
     body.send_data(r#"{"key":"YQ=="}"#.into(), true).unwrap();
     assert_eq!(response.await.unwrap().status(), 200);
     drop(body);
-    // These requests prolong the drain, so the node's exit cannot be what ends the connection.
-    until("the connection's end", async || {
-        node.get("/kv/a").await;
-        connection.is_finished().then_some(())
-    })
-    .await;
+    until("the connection's end", async || connection.is_finished().then_some(())).await;
     assert!(!node.log().contains("shutting down"));
 }
 
@@ -104,9 +99,9 @@ async fn removal_drains_for_half_of_its_timeout_and_closes_idle_connections() {
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     assert!(idle.read(&mut [0; 4_096]).await.unwrap() > 0);
     let began = Instant::now();
-    let output = run(conuresh(&first, &["remove", "node2"])).await;
+    let output = run(conuresh(&first, &["--timeout=14s", "remove", "node2"])).await;
     assert!(output.status.success(), "{output:?}");
-    // Five intervals of the probes and 2 s. Without `Prefer`, the drain would have ended after 5 s.
+    // Without `Prefer`, the drain would have ended after 5 s.
     assert!(began.elapsed() > Duration::from_secs(6));
     assert_eq!(idle.try_read(&mut [0; 1]).unwrap(), 0);
 }
@@ -119,22 +114,27 @@ async fn stopping_member_counts_for_no_quorum_and_does_not_become_the_leader() {
     probe(third).await;
     third.signal(Signal::TERM);
     wait_for_drain(third, "is stopping").await;
-    let checks = async {
-        assert!(first.remove("node2").await.text().contains("would lose its quorum"));
-        assert!(!run(conuresh(first, &["--timeout=2s", "spare", "node2"])).await.status.success());
-        assert!(first.transfer("node3").await.text().contains("is stopping"));
-        probe(first).await;
-        first.signal(Signal::TERM);
-        until("the successor", async || second.status().await?.is_leader.then_some(())).await;
+    assert!(first.remove("node2").await.text().contains("would lose its quorum"));
+    assert!(!run(conuresh(first, &["--timeout=2s", "spare", "node2"])).await.status.success());
+    assert!(first.transfer("node3").await.text().contains("is stopping"));
+    probe(first).await;
+    first.signal(Signal::TERM);
+    until("the successor", async || second.status().await?.is_leader.then_some(())).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn probes_of_the_etcd_port_start_a_drain_and_fail_during_it() {
+    let (_first, node) = start_pair().await;
+    let status = async |path: &str| {
+        let url = format!("http://{}{path}", node.etcd_addr().unwrap());
+        node.http.get(url).send().await.unwrap().status().as_u16()
     };
-    let prolong_drain = async {
-        loop {
-            third.get("/kv/a?stale=true").await;
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::select! {
-        () = checks => {}
-        () = prolong_drain => {}
+    for _ in 0..3 {
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(status("/readyz").await, 200);
     }
+    node.signal(Signal::TERM);
+    until("the drain", async || (status("/readyz").await == 503).then_some(())).await;
+    assert_eq!((status("/health").await, status("/livez").await), (503, 200));
 }

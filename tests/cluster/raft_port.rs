@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use conuredb::types::Condition;
+use rustix::process::Signal;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{DEFAULT_TIMEOUT, Node, until};
@@ -127,4 +128,18 @@ async fn wrong_secret_is_refused_via_seeds_and_join() {
     let correct_flags = ["--bootstrap=false", &seeds, &from_file];
     let correct_secret = Node::start("node4", &correct_flags).await;
     correct_secret.wait_for_voters(2).await;
+}
+
+#[tokio::test]
+async fn connections_that_were_given_up_during_a_pause_are_not_taken_for_strangers() {
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    node.signal(Signal::STOP);
+    for _ in 0..300 {
+        drop(TcpStream::connect(node.raft_addr()).unwrap());
+    }
+    node.signal(Signal::CONT);
+    // The node accepts in order, so it has seen the others when it closes this one.
+    send_to_raft_port(&node, vec![0xff; 64]).await;
+    assert!(!node.get("/cluster/health").await.text().contains("peer port"), "{}", node.log());
 }

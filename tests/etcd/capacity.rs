@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
 use conuredb::etcd::proto::*;
+use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,22 +16,35 @@ use crate::etcd::client::{get, put};
 use crate::etcd::node::{grpc_client, start_node};
 use crate::etcd::txn::{read, txn_if};
 
-/// Opens a connection, and sends a request that both APIs answer.
-async fn send_probe(address: &str) -> TcpStream {
+const PROBE: &str = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
+
+/// A request that is no probe, and that both APIs answer.
+const READ: &str =
+    "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+
+/// Watches, whose connections are never idle.
+const HTTP_WATCH: &str = "GET /watch?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n";
+const ETCD_WATCH: &str = "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 33\r\n\r\n{\"create_request\":{\"key\":\"YQ==\"}}";
+
+async fn send(address: &str, request: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
     stream
 }
 
-async fn answered(mut stream: TcpStream) -> TcpStream {
-    assert_eq!(timeout(DEFAULT_TIMEOUT, stream.read_u8()).await.unwrap().unwrap(), b'H');
-    stream
+/// Reads the status code of a response.
+async fn status_of(stream: &mut TcpStream) -> u16 {
+    let mut start = [0; 12];
+    timeout(DEFAULT_TIMEOUT, stream.read_exact(&mut start)).await.unwrap().unwrap();
+    str::from_utf8(&start[9..]).unwrap().parse().unwrap()
 }
 
-async fn open_connections(address: &str, count: usize) -> Vec<TcpStream> {
+async fn open_connections(address: &str, request: &str, count: usize) -> Vec<TcpStream> {
     let mut streams = Vec::new();
     for _ in 0..count {
-        streams.push(answered(send_probe(address).await).await);
+        let mut stream = send(address, request).await;
+        assert_eq!(status_of(&mut stream).await, 200);
+        streams.push(stream);
     }
     streams
 }
@@ -73,14 +88,15 @@ async fn both_apis_share_the_file_descriptors() {
     wait_for_log(&node, "allowing 60 connections").await;
     node.wait_until_up().await.unwrap();
 
-    let (etcd, http) = (node.etcd_addr().unwrap(), node.http_addr());
+    let (etcd, http) = ((node.etcd_addr().unwrap(), ETCD_WATCH), (node.http_addr(), HTTP_WATCH));
     for (busy, other) in [(&etcd, &http), (&http, &etcd)] {
-        let (many, _few) = (open_connections(busy, 45).await, open_connections(other, 15).await);
-        let waiting = send_probe(other).await;
+        let many = open_connections(&busy.0, busy.1, 45).await;
+        let _few = open_connections(&other.0, other.1, 15).await;
+        let mut waiting = send(&other.0, other.1).await;
         wait_for_log(&node, "reached the limit on client connections").await;
         assert!(waiting.try_read(&mut [0]).is_err());
         drop(many);
-        answered(waiting).await;
+        assert_eq!(status_of(&mut waiting).await, 200);
     }
     assert_eq!(reported_severity(&node, "open_files", "open file limit").await, "warning");
 }
@@ -90,7 +106,7 @@ async fn reached_limits_are_logged_counted_and_named_in_the_health() {
     let flags = ["max_connections=8", "max_watchers=1", "max_value_bytes=1KiB"]
         .map(|it| format!("--set=limits.{it}"));
     let node = start_node("node1", &flags.each_ref().map(String::as_str)).await;
-    let (mut client, etcd) = (grpc_client(&node).await, node.etcd_addr().unwrap());
+    let mut client = grpc_client(&node).await;
     let large = PutRequest { value: vec![0; 2_000].into(), ..put("k", "") };
     assert!(client.try_put(large).await.is_err());
     assert!(
@@ -101,7 +117,7 @@ async fn reached_limits_are_logged_counted_and_named_in_the_health() {
     let (_first, second) = (watch().send().await.unwrap(), watch().send().await.unwrap());
     assert_eq!(second.status(), 429);
     assert_eq!(watch().header("long", "x".repeat(40_000)).send().await.unwrap().status(), 431);
-    let _held = (open_connections(&etcd, 7).await, send_probe(&etcd).await);
+    let _held = join_all([(); 8].map(|()| TcpStream::connect(node.etcd_addr().unwrap()))).await;
     wait_for_log(&node, "reached the limit on client connections").await;
     for (label, setting, severity) in [
         ("watchers", "limits.max_watchers", "warning"),
@@ -112,4 +128,63 @@ async fn reached_limits_are_logged_counted_and_named_in_the_health() {
     ] {
         assert_eq!(reported_severity(&node, label, setting).await, severity, "{label}");
     }
+}
+
+#[tokio::test]
+async fn idle_connections_give_way_to_new_clients() {
+    let node = start_node("node1", &["--set=limits.max_connections=8"]).await;
+    let ports = [(node.http_addr(), HTTP_WATCH), (node.etcd_addr().unwrap(), ETCD_WATCH)];
+    join_all(ports.map(async |(address, watch)| {
+        let mut watching = open_connections(&address, watch, 1).await;
+        let mut idle = open_connections(&address, PROBE, 7).await;
+        let _newcomers = open_connections(&address, watch, 1).await;
+        let mut rest = Vec::new();
+        timeout(DEFAULT_TIMEOUT, idle[0].read_to_end(&mut rest)).await.unwrap().unwrap();
+        // The watch is older, but not idle.
+        let mut watching = watching.remove(0).into_std().unwrap();
+        let end = std::io::Read::read_to_end(&mut watching, &mut rest).unwrap_err();
+        assert_eq!(end.kind(), std::io::ErrorKind::WouldBlock);
+    }))
+    .await;
+    wait_for_log(&node, "reached the limit on idle connections").await;
+}
+
+#[tokio::test]
+async fn idle_connections_give_their_memory_to_new_watches() {
+    let node = start_node("node1", &["--set=memory_bytes=64MiB"]).await;
+    // They fill the memory of the clients, so that the last ones replace the first.
+    let scan = "GET /kv?prefix=a HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let _idle = open_connections(&node.http_addr(), scan, 900).await;
+    wait_for_log(&node, "reached the limit on idle connections").await;
+    let watch = async || status_of(&mut send(&node.http_addr(), HTTP_WATCH).await).await;
+    let accepted = async || (watch().await == 200).then_some(());
+    until("a watch", DEFAULT_TIMEOUT, accepted).await.unwrap();
+}
+
+#[tokio::test]
+async fn probes_are_answered_behind_any_number_of_waiting_clients() {
+    let flags = ["--set=limits.max_connections=4", "--set=timeouts.request=5m"];
+    let node = start_node("node1", &flags).await;
+    let ports = [(node.http_addr(), HTTP_WATCH, 429), (node.etcd_addr().unwrap(), ETCD_WATCH, 503)];
+    for (address, watch, refusal) in ports {
+        let watches = open_connections(&address, watch, 4).await;
+        let mut waiting = join_all([READ; 200].map(|request| send(&address, request))).await;
+        assert_eq!(status_of(&mut send(&address, PROBE).await).await, 200);
+        assert_eq!(status_of(waiting.last_mut().unwrap()).await, refusal);
+        drop((watches, waiting));
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn quiet_connection_is_probed_several_times_within_the_stall_timeout() {
+    let node = start_node("node1", &[]).await;
+    let address = node.etcd_addr().unwrap();
+    let _watch = open_connections(&address, ETCD_WATCH, 1).await;
+    let first_probe = async || {
+        let listing = Command::new("ss").args(["-tnoH", "src", &address]).output().unwrap().stdout;
+        let listing = String::from_utf8(listing).unwrap();
+        listing.split_once("timer:(keepalive,")?.1.split(['.', 's']).next()?.parse::<u64>().ok()
+    };
+    assert!(until("the timer", DEFAULT_TIMEOUT, first_probe).await.unwrap() <= 10);
 }

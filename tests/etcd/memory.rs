@@ -1,12 +1,14 @@
 //! Nodes with a memory limit of 256 MiB, under the heaviest loads that the manual allows, through both APIs.
 //!
-//! In the gate the limit is a setting, the loads are short, and a test fails if a node allocates more than the limit. With
+//! In the gate the limit is a setting, the loads are short, and a test fails if a node's allocations and sockets exceed it. With
 //! `CONUREDB_TEST_CGROUP`, the path of a memory cgroup, each node runs in a cgroup of its own below that one, the loads have their
 //! full size, and the kernel enforces the limit. `.ci/run memory` does that.
 #![cfg(target_os = "linux")]
 
 mod limit;
 mod loads;
+mod slow_links;
+mod sockets;
 mod unusual_loads;
 
 use std::time::Duration;
@@ -286,12 +288,23 @@ async fn connections_of_one_api_leave_room_for_the_other() {
     for _ in 0..1_500 {
         idle.push(TcpStream::connect(node.etcd_addr().unwrap()).await.unwrap());
     }
-    until("the limit", async || node.log_lines("on memory for connections").pop()).await;
+    until("the limit", async || node.log_lines("reached the limit").pop()).await;
     let probes = unread_requests(node, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", 10).await;
     for probe in probes {
         assert_eq!(count_responses(probe, 1).await, 1);
     }
     cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lowered_limit_is_reported() {
+    let cluster = LimitedCluster::start(1).await;
+    if !cluster.set_limit(200 * MIB) {
+        return println!("skipped: the node has no cgroup");
+    }
+    let node = &cluster.nodes[0];
+    until("the warning", async || node.log_lines("Restart the node").pop()).await;
+    assert!(node.get("/cluster/health").await.text().contains("was lowered"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

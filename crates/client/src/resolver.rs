@@ -5,7 +5,8 @@
 //! * A caller waits for the first lookup of a name before its connect timeout starts ([`Resolver::prepare`]).
 //! * Each later connection looks the name up again, so that a host that has moved is found. If that is slow, the connection uses the
 //!   last answer, and the lookup continues for the next one.
-//! * A lookup that fails keeps the last addresses, unless the name server says that the name does not exist (as in RFC 8767).
+//! * A lookup that fails keeps the last addresses, as in RFC 8767. So does one that finds no such name, for a while: with
+//!   `myhostname` in `nsswitch.conf`, that is how the C library reports an outage of the name servers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,6 +23,9 @@ const SLOW_LOOKUP: Duration = Duration::from_millis(250);
 
 /// The time for which an answer is used without another lookup, so that a burst of connections needs only one.
 const REUSE_PERIOD: Duration = Duration::from_millis(100);
+
+/// The time for which the addresses of a name that seems not to exist stay in use. They may be given to another machine.
+const MISSING_NAME_PERIOD: Duration = Duration::from_mins(5);
 
 /// The number of names from which others than the newest are forgotten. It is far more than a cluster has members.
 const MAX_NAMES: usize = 4_096;
@@ -59,6 +63,8 @@ struct Name {
     /// The start of the lookup in progress.
     started_at: Option<Instant>,
     was_slow: bool,
+    /// Since when the name seems not to exist, and the message that says so, while `answer` has its last addresses.
+    missing: Option<(Instant, String)>,
 }
 
 impl Resolver {
@@ -88,8 +94,26 @@ impl Resolver {
     ///
     /// # Errors
     ///
-    /// If the name does not exist, or no lookup of it has succeeded.
+    /// If the name has not existed for five minutes, or no lookup of it has succeeded.
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        self.resolve_within(host, port, MISSING_NAME_PERIOD).await
+    }
+
+    /// Works like [`Resolver::resolve`], but never gives up the last addresses. The caller must verify whom it reaches.
+    ///
+    /// # Errors
+    ///
+    /// If no lookup of the name has succeeded.
+    pub async fn resolve_peer(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        self.resolve_within(host, port, Duration::MAX).await
+    }
+
+    async fn resolve_within(
+        &self,
+        host: &str,
+        port: u16,
+        missing_name_period: Duration,
+    ) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
@@ -105,7 +129,13 @@ impl Resolver {
             address.set_port(port);
             address
         };
-        match &name.borrow().answer {
+        let Name { answer, missing, .. } = &*name.borrow();
+        if let Some((since, why)) = missing
+            && since.elapsed() >= missing_name_period
+        {
+            return Err(io::Error::other(why.clone()));
+        }
+        match answer {
             Some(Answer::Found(addresses)) => {
                 Ok(addresses.iter().copied().map(with_port).collect())
             }
@@ -142,8 +172,12 @@ impl Lookup {
         self.name.send_modify(|name| {
             name.was_slow = name.started_at.take().is_some_and(|at| at.elapsed() >= SLOW_LOOKUP);
             name.answered_at = Some(Instant::now());
-            if !matches!((&name.answer, &answer), (Some(Answer::Found(_)), Answer::Failed(_))) {
-                name.answer = Some(answer);
+            match (&name.answer, answer) {
+                (Some(Answer::Found(_)), Answer::Failed(_)) => {}
+                (Some(Answer::Found(_)), Answer::Missing(why)) => {
+                    name.missing.get_or_insert((Instant::now(), why));
+                }
+                (_, answer) => (name.answer, name.missing) = (Some(answer), None),
             }
         });
     }
@@ -239,12 +273,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failure_keeps_the_addresses_unless_the_name_is_missing() {
-        let (failed, missing) = (|| Answer::Failed("failed".into()), Answer::Missing("no".into()));
-        let resolver = scripted([(1, failed()), (1, found(1)), (1, failed()), (1, missing)]);
-        for expected in ["failed", "10.0.0.1:7", "10.0.0.1:7", "no"] {
+    async fn failure_keeps_the_addresses() {
+        let failed = || (1, Answer::Failed("failed".into()));
+        let resolver = scripted([failed(), (1, found(1)), failed(), failed()]);
+        for expected in ["failed", "10.0.0.1:7", "10.0.0.1:7", "10.0.0.1:7"] {
             assert_eq!(resolve(&resolver).await.0, expected);
+            sleep(MISSING_NAME_PERIOD).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_name_keeps_its_addresses_for_a_while_and_for_peers() {
+        let missing = || (1, Answer::Missing("no".into()));
+        let resolver = scripted([(1, found(1)), missing(), missing(), missing(), (1, found(2))]);
+        for _ in 0..2 {
+            assert_eq!(resolve(&resolver).await.0, "10.0.0.1:7");
+        }
+        sleep(MISSING_NAME_PERIOD).await;
+        assert_eq!(resolve(&resolver).await.0, "no");
+        assert_eq!(resolver.resolve_peer("node", 7).await.unwrap()[0].to_string(), "10.0.0.1:7");
+        sleep(REUSE_PERIOD).await;
+        assert_eq!(resolve(&resolver).await.0, "10.0.0.2:7");
     }
 
     #[tokio::test(start_paused = true)]

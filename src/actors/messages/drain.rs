@@ -1,6 +1,9 @@
 //! Draining: a node that is about to stop, or to be removed, reports that it is not ready, and serves until its clients have left.
 //!
 //! Only a load balancer moves clients away, and it reveals itself by polling `/readyz`. Without one, there is nothing to wait for.
+//!
+//! A drain always takes its configured time. The node cannot know how many balancers poll it, how often, or after how many
+//! failures they react, so any earlier end would be a guess.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +17,13 @@ use crate::sync::Mutex;
 /// The interval at which the end of a drain is checked.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A load balancer is assumed after this many successful probes, whose intervals are within these bounds. Closer ones count as one.
+/// A load balancer is assumed after this many successful probes within [`PROBE_WINDOW`]. Closer ones count as one.
 const PROBES: usize = 3;
+const PROBE_WINDOW: Duration = Duration::from_mins(3);
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(400);
-const MAX_PROBE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// A load balancer may need this many failed probes, and then this time to change its routes.
-const FAILED_PROBES: u32 = 5;
-const ROUTING_DELAY: Duration = Duration::from_secs(2);
-
-/// The clients have left if none has sent a request for this long.
-const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The load balancer is gone if it has not polled for this long, or for the length of a drain if that is longer.
+const MAX_SILENCE: Duration = Duration::from_secs(15);
 
 /// The time that an open connection gets for its last request. Closing it earlier would more often cross a request.
 const IDLE_CONNECTION_TIME: Duration = Duration::from_secs(3);
@@ -48,7 +47,7 @@ pub struct Drain {
 }
 
 struct State {
-    limit: Duration,
+    length: Duration,
     /// The last successful probes, oldest first.
     probes: VecDeque<Instant>,
     current: Option<Progress>,
@@ -57,14 +56,13 @@ struct State {
 struct Progress {
     cause: DrainCause,
     asked_at: Instant,
-    earliest_end: Instant,
-    latest_end: Instant,
+    ends_at: Instant,
 }
 
 impl Drain {
-    /// Creates the state of a node that drains for at most `limit`.
-    pub fn new(limit: Duration) -> Drain {
-        let state = Mutex::new(State { limit, probes: VecDeque::new(), current: None });
+    /// Creates the state of a node that drains for `length`.
+    pub fn new(length: Duration) -> Drain {
+        let state = Mutex::new(State { length, probes: VecDeque::new(), current: None });
         Drain { has_begun: AtomicBool::new(false), beginnings: Notify::new(), state }
     }
 
@@ -80,16 +78,6 @@ impl Drain {
         probes.push_back(Instant::now());
     }
 
-    /// Records a request, and returns whether the node drains, so that its connection should be closed.
-    pub fn note_request(&self, is_from_client: bool) -> bool {
-        self.with_current(|progress| {
-            if is_from_client {
-                progress.earliest_end = progress.earliest_end.max(Instant::now() + QUIET_TIME);
-            }
-        })
-        .is_some()
-    }
-
     /// Returns why the node is not ready, if it drains.
     pub fn reason(&self) -> Option<&'static str> {
         self.with_current(|progress| match progress.cause {
@@ -98,6 +86,11 @@ impl Drain {
             }
             DrainCause::Shutdown => "this node is stopping, and serves until its clients have left",
         })
+    }
+
+    /// Returns whether the node drains. It then closes each connection after its next response.
+    pub fn is_in_progress(&self) -> bool {
+        self.reason().is_some()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -115,41 +108,35 @@ impl Drain {
     pub fn poll(&self, cause: DrainCause) -> bool {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.current = state.current.take().filter(Progress::is_wanted).or_else(|| {
-            let interval = state.probe_interval().filter(|_| !state.limit.is_zero())?;
-            log::info!(
-                "draining for up to {:?}: reporting not ready until the clients have left",
-                state.limit
-            );
-            let earliest_end = now + FAILED_PROBES * interval + ROUTING_DELAY;
-            Some(Progress { cause, asked_at: now, earliest_end, latest_end: now + state.limit })
+            let length = Some(state.length).filter(|it| !it.is_zero() && state.is_polled())?;
+            log::info!("draining for {length:?}: reporting not ready, so that the clients leave");
+            Some(Progress { cause, asked_at: now, ends_at: now + length })
         });
         let Some(progress) = &mut state.current else { return true };
         if !self.has_begun.swap(true, Ordering::Relaxed) {
             self.beginnings.notify_waiters();
         }
         (progress.cause, progress.asked_at) = (progress.cause.max(cause), now);
-        now >= progress.earliest_end.min(progress.latest_end)
+        now >= progress.ends_at
     }
 
-    fn with_current<T>(&self, visit: impl FnOnce(&mut Progress) -> T) -> Option<T> {
+    fn with_current<T>(&self, visit: impl FnOnce(&Progress) -> T) -> Option<T> {
         if !self.has_begun.load(Ordering::Relaxed) {
             return None;
         }
         let mut state = self.state.lock();
         state.current.take_if(|progress| !progress.is_wanted());
         self.has_begun.store(state.current.is_some(), Ordering::Relaxed);
-        state.current.as_mut().map(visit)
+        state.current.as_ref().map(visit)
     }
 }
 
 impl State {
-    /// Returns the interval of the probes, unless they have stopped or never begun.
-    fn probe_interval(&self) -> Option<Duration> {
-        let pairs = self.probes.iter().zip(self.probes.iter().skip(1));
-        let interval = pairs.map(|(earlier, later)| *later - *earlier).max()?;
-        let is_current = self.probes.back()?.elapsed() <= FAILED_PROBES * interval;
-        (self.probes.len() == PROBES && interval <= MAX_PROBE_INTERVAL && is_current)
-            .then_some(interval)
+    fn is_polled(&self) -> bool {
+        let is_within = |probe: Option<&Instant>, age| probe.is_some_and(|at| at.elapsed() <= age);
+        self.probes.len() == PROBES
+            && is_within(self.probes.front(), PROBE_WINDOW.max(self.length))
+            && is_within(self.probes.back(), MAX_SILENCE.max(self.length))
     }
 }
 
@@ -172,32 +159,30 @@ mod tests {
         drain
     }
 
-    /// Returns the length of a drain in milliseconds, if clients send requests for `busy_ms`.
-    async fn length_ms(drain: &Drain, busy_ms: u128) -> u128 {
+    async fn length_ms(drain: &Drain) -> u128 {
         let began = Instant::now();
         while !drain.poll(DrainCause::Removal) {
-            assert!(drain.reason().is_some());
-            assert!(drain.note_request(began.elapsed().as_millis() <= busy_ms));
+            assert!(drain.is_in_progress());
             sleep(Duration::from_millis(100)).await;
         }
         began.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn drain_lasts_until_the_balancer_has_noticed_and_the_clients_have_left() {
-        for (busy_ms, expected_ms) in [(0, 4_500), (5_000, 6_000), (60_000, 8_000)] {
-            assert_eq!(length_ms(&probed(9, 500).await, busy_ms).await, expected_ms);
+    async fn drain_takes_its_whole_time_however_fast_the_probes_are() {
+        for interval_ms in [100, 500, 5_000, 30_000] {
+            assert_eq!(length_ms(&probed(20, interval_ms).await).await, 8_000);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_without_a_balancer_does_not_drain() {
         for (count, interval_ms) in [(0, 0), (2, 1_000), (50, 10), (3, 100_000)] {
-            assert_eq!(length_ms(&probed(count, interval_ms).await, 60_000).await, 0);
+            assert_eq!(length_ms(&probed(count, interval_ms).await).await, 0);
         }
         let abandoned = probed(9, 500).await;
-        sleep(Duration::from_secs(3)).await;
-        assert_eq!((length_ms(&abandoned, 60_000).await, abandoned.reason()), (0, None));
+        sleep(2 * MAX_SILENCE).await;
+        assert_eq!((length_ms(&abandoned).await, abandoned.reason()), (0, None));
     }
 
     #[tokio::test(start_paused = true)]
@@ -206,10 +191,7 @@ mod tests {
             let drain = probed(9, 500).await;
             assert!(!drain.poll(cause) && !drain.poll(DrainCause::Removal));
             sleep(REMOVAL_LEASE).await;
-            assert_eq!(
-                (drain.reason().is_some(), drain.note_request(true)),
-                (is_lasting, is_lasting)
-            );
+            assert_eq!(drain.is_in_progress(), is_lasting);
         }
     }
 }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::io::BufReader;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::Spawner;
@@ -125,6 +126,11 @@ impl PeerServer {
                     continue;
                 }
             };
+            // After a pause of this process, the backlog is full of connections whose callers have given up. Their handshakes
+            // end as soon as they run, and must not be taken for strangers that keep the slots.
+            if handshakes.len() >= MAX_HANDSHAKES / 2 {
+                yield_now().await;
+            }
             handshakes.retain(|evict| !evict.is_closed());
             let was_full = std::mem::replace(&mut is_full, handshakes.len() >= MAX_HANDSHAKES);
             if is_full {

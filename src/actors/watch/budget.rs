@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::memory::{Charge, MemoryPlan, Pool};
-use crate::metrics::InFlight;
+use crate::metrics::Metrics;
 
 /// The time for which memory is kept for a feed that has waited for it. Its client may have stalled meanwhile.
 const GRANT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -62,13 +62,18 @@ impl EventBudget {
     }
 
     /// Queues for `len_bytes`. Dropping the result gives up the place.
-    pub(crate) fn request(&self, len_bytes: usize, waiter: InFlight) -> oneshot::Receiver<Grant> {
+    pub(crate) fn request(
+        &self,
+        len_bytes: usize,
+        metrics: Arc<Metrics>,
+    ) -> oneshot::Receiver<Grant> {
+        let waiter = metrics.memory.waiter();
         let (pool, (mut reply, granted)) = (self.pool.clone(), oneshot::channel());
         tokio::spawn(async move {
             let _charge = tokio::select! {
                 biased;
                 () = reply.closed() => return,
-                charge = pool.take(len_bytes) => charge,
+                charge = metrics.waiting_for_memory(pool.take(len_bytes)) => charge,
             };
             drop(waiter);
             let (grant, used) = oneshot::channel();

@@ -71,6 +71,8 @@ pub(crate) struct WatcherFeed {
     idle_timer: Option<Pin<Box<Sleep>>>,
     /// Whether to look for the changes by key. An attempt that fails is not repeated until the scan has caught up.
     may_be_narrow: bool,
+    /// The number of changes that the next chunk will probably look at.
+    expected_changes: usize,
     /// The wait for the memory of a chunk, which is read again afterwards.
     memory_wait: Option<oneshot::Receiver<Grant>>,
     is_finished: bool,
@@ -93,6 +95,7 @@ impl WatcherFeed {
             last_event_revision: 0,
             idle_timer: None,
             may_be_narrow: true,
+            expected_changes: CHUNK_EVENTS,
             memory_wait: None,
             is_finished: false,
             params,
@@ -170,7 +173,7 @@ impl WatcherFeed {
             }
             self.params.metrics.limit_reached(Limit::BodyBytes);
             self.memory_wait =
-                Some(self.params.memory.request(len_bytes, self.params.metrics.memory.waiter()));
+                Some(self.params.memory.request(len_bytes, self.params.metrics.clone()));
             (self.next_change, self.may_be_narrow) = start;
         }
     }
@@ -189,7 +192,8 @@ impl WatcherFeed {
         } else {
             state.changes_from(self.next_change, *previous)
         };
-        let mut changes = changes.map_err(|error| history_error(error, state.revision()))?;
+        let changes = changes.map_err(|error| history_error(error, state.revision()))?;
+        let mut changes = changes.expecting(self.expected_changes);
         let wanted = |key: &[u8]| range.contains(key);
         let (mut events, mut len_bytes) = (Vec::new(), 0);
         while events.len() < CHUNK_EVENTS
@@ -204,6 +208,9 @@ impl WatcherFeed {
             len_bytes += event.len_bytes();
             events.push(Arc::new(event));
         }
+        // One more tells whether the last revision is complete.
+        self.expected_changes =
+            if len_bytes < CHUNK_BYTES { CHUNK_EVENTS } else { events.len() + 1 };
         let through = changes.through(wanted).map_err(storage_error)?;
         self.next_change = changes.at();
         self.may_be_narrow = changes.has_scanned_all();

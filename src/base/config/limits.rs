@@ -35,7 +35,7 @@ pub struct Timeouts {
     pub request: Duration,
     /// The time that a node waits for in-flight requests at shutdown.
     pub shutdown: Duration,
-    /// The longest time that a node behind a load balancer waits for its clients to leave, before it stops or is removed.
+    /// The time that a node behind a load balancer waits for its clients to leave, before it stops or is removed.
     pub drain: Duration,
 }
 

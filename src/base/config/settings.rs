@@ -285,6 +285,12 @@ static TOP_LEVEL: &[Setting] = &[
         "a size of at least 64MiB, such as 2GiB, or 0 for the memory of the machine or container"
     ),
     setting!(
+        "memory_request_bytes",
+        memory_request_bytes,
+        |raw| value::size_or_zero(raw, 1..=MIB * GIB),
+        "a size, such as 512MiB, or 0 for no request"
+    ),
+    setting!(
         "quota_bytes",
         quota_bytes,
         |raw| value::size_or_zero(raw, MIB..=MIB * GIB),

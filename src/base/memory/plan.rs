@@ -308,9 +308,14 @@ impl MemoryPlan {
         self.buffer_bytes / 2
     }
 
-    /// Returns the bytes that a client's socket may hold beyond those in flight. The kernel charges them to the process.
-    pub fn unsent_bytes(&self) -> u32 {
-        4 * self.buffer_bytes as u32
+    /// Returns the size of the receive buffer of a client's socket until it grows. The kernel charges it to the process.
+    pub fn socket_bytes(&self) -> usize {
+        4 * self.buffer_bytes
+    }
+
+    /// Returns the limit on the growth of the sockets between nodes. They hold some of the copies of the writes.
+    pub fn peer_socket_bytes(&self) -> usize {
+        self.fraction(Part::Writes, 2)
     }
 
     /// Returns the limit on the connections, streams and watches of the process.

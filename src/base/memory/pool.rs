@@ -6,6 +6,8 @@
 //!   or half of it plus the largest request. A holder may wait for more without causing a deadlock if it got what it has while the
 //!   pool was at most half full ([`Pool::is_half_empty_after`]).
 //! * With [`Pool::take_strictly`], one that exceeds the limit is served alone. A holder must not depend on that wait.
+//!
+//! A [`Pool::share`] lends a part of another pool to one purpose. It has no waiters.
 
 use std::collections::BTreeMap;
 use std::mem::DropGuard;
@@ -23,6 +25,14 @@ pub struct Pool {
     /// The number of waiters, which spares a release the lock.
     waiting: AtomicUsize,
     queue: Mutex<Queue>,
+    lender: Option<Lender>,
+}
+
+/// The pool in which the bytes of a share count too.
+struct Lender {
+    pool: Arc<Pool>,
+    /// The use of that pool up to which it lends.
+    max_bytes: usize,
 }
 
 #[derive(Default)]
@@ -47,7 +57,18 @@ pub struct Charge {
 impl Pool {
     pub fn new(limit_bytes: usize) -> Arc<Pool> {
         let (used_bytes, waiting, queue) = Default::default();
-        Arc::new(Pool { limit_bytes, used_bytes, waiting, queue })
+        Arc::new(Pool { limit_bytes, used_bytes, waiting, queue, lender: None })
+    }
+
+    /// Creates a pool that borrows up to `limit_bytes` from this one, as long as this one then holds at most `max_bytes`.
+    pub fn share(self: &Arc<Self>, limit_bytes: usize, max_bytes: usize) -> Arc<Pool> {
+        let (used_bytes, waiting, queue) = Default::default();
+        let lender = Some(Lender { pool: self.clone(), max_bytes });
+        Arc::new(Pool { limit_bytes, used_bytes, waiting, queue, lender })
+    }
+
+    pub fn has_waiters(&self) -> bool {
+        self.waiting.load(SeqCst) > 0
     }
 
     pub fn limit_bytes(&self) -> usize {
@@ -64,13 +85,15 @@ impl Pool {
 
     /// Counts memory that is already in use, whatever the limit.
     pub fn charge(self: &Arc<Self>, len_bytes: usize) -> Charge {
-        self.used_bytes.fetch_add(len_bytes, SeqCst);
+        for pool in self.with_lender() {
+            pool.used_bytes.fetch_add(len_bytes, SeqCst);
+        }
         Charge { pool: self.clone(), len_bytes }
     }
 
     /// Takes `len_bytes` if they fit and nobody waits.
     pub fn try_take(self: &Arc<Self>, len_bytes: usize) -> Option<Charge> {
-        if self.waiting.load(SeqCst) > 0 {
+        if self.has_waiters() {
             return None;
         }
         self.take_within(len_bytes, self.limit_bytes)
@@ -78,9 +101,23 @@ impl Pool {
 
     /// Takes `len_bytes` ahead of any waiters if the pool then holds at most `max_bytes`.
     pub fn take_within(self: &Arc<Self>, len_bytes: usize, max_bytes: usize) -> Option<Charge> {
-        let add = |used: usize| used.checked_add(len_bytes).filter(|sum| *sum <= max_bytes);
-        self.used_bytes.try_update(SeqCst, SeqCst, add).ok()?;
+        self.add_within(len_bytes, max_bytes)?;
+        if let Some(Lender { pool, max_bytes }) = &self.lender
+            && pool.add_within(len_bytes, *max_bytes).is_none()
+        {
+            self.used_bytes.fetch_sub(len_bytes, SeqCst);
+            return None;
+        }
         Some(Charge { pool: self.clone(), len_bytes })
+    }
+
+    fn add_within(&self, len_bytes: usize, max_bytes: usize) -> Option<usize> {
+        let add = |used: usize| used.checked_add(len_bytes).filter(|sum| *sum <= max_bytes);
+        self.used_bytes.try_update(SeqCst, SeqCst, add).ok()
+    }
+
+    fn with_lender(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Pool>> {
+        std::iter::once(self).chain(self.lender.as_ref().map(|lender| &lender.pool))
     }
 
     /// Waits for `len_bytes`. Dropping the future gives up its place.
@@ -144,6 +181,12 @@ impl Charge {
         self.len_bytes += std::mem::take(&mut other.len_bytes);
     }
 
+    /// Grows to `len_bytes` if the pool then holds at most `max_bytes`, and returns whether it did.
+    pub fn grow_within(&mut self, len_bytes: usize, max_bytes: usize) -> bool {
+        let Some(missing_bytes @ 1..) = len_bytes.checked_sub(self.len_bytes) else { return true };
+        self.pool.take_within(missing_bytes, max_bytes).map(|more| self.merge(more)).is_some()
+    }
+
     /// Releases all but `len_bytes`.
     pub fn shrink_to(&mut self, len_bytes: usize) {
         let released = self.len_bytes.saturating_sub(len_bytes);
@@ -151,9 +194,11 @@ impl Charge {
             return;
         }
         self.len_bytes = len_bytes;
-        self.pool.used_bytes.fetch_sub(released, SeqCst);
-        if self.pool.waiting.load(SeqCst) > 0 {
-            self.pool.serve_waiters();
+        for pool in self.pool.with_lender() {
+            pool.used_bytes.fetch_sub(released, SeqCst);
+            if pool.has_waiters() {
+                pool.serve_waiters();
+            }
         }
     }
 }
@@ -204,6 +249,20 @@ mod tests {
         assert_eq!(pool.used_bytes(), 95);
         drop(small);
         assert!(pool.used_bytes() == 90 && pool.try_take(10).is_some());
+    }
+
+    #[test]
+    fn share_counts_in_both_pools_and_stays_within_both_limits() {
+        let pool = Pool::new(100);
+        let (share, held) = (pool.share(30, 60), pool.try_take(40).unwrap());
+        assert!(share.try_take(21).is_none() && share.used_bytes() == 0);
+        drop(held);
+        let borrowed = share.try_take(30).unwrap();
+        assert!(share.try_take(1).is_none() && pool.used_bytes() == 30);
+        let mut waiter = Box::pin(pool.take_strictly(80));
+        assert!(waiter.as_mut().now_or_never().is_none());
+        drop(borrowed);
+        assert!(waiter.now_or_never().is_some() && share.used_bytes() == 0);
     }
 
     #[tokio::test]

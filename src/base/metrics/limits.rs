@@ -2,6 +2,7 @@
 //! adds it to the node's health report. docs/METRICS.md lists the limits.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ const BLOCKING_PERIOD: Duration = Duration::from_mins(1);
 
 /// The time for which the health report lists a limit.
 const REPORT_PERIOD: Duration = Duration::from_mins(10);
+
+/// The wait for memory from which a request counts as starved.
+const STARVATION_TIME: Duration = Duration::from_secs(5);
 
 /// Declares the limits, each with its metric label, a description that names its setting, and a remedy.
 macro_rules! limits {
@@ -43,13 +47,21 @@ macro_rules! limits {
 
 limits! {
     Connections("connections", "client connections (limits.max_connections)",
-        "New clients wait. Raise `limits.max_connections`, or close idle connections."),
+        "New clients wait or are refused. Raise `limits.max_connections`, or spread the clients over the members."),
     OpenFiles("open_files", "client connections (the open file limit, which caps limits.max_connections)",
-        "New clients wait. Raise the open file limit (LimitNOFILE= in systemd, ulimit -Hn), or close idle connections."),
+        "New clients wait or are refused. Raise the open file limit (LimitNOFILE= in systemd, ulimit -Hn)."),
     MonitoringConnections("monitoring_connections", "connections to --listen-metrics-urls",
-        "Probes wait. Find the client that keeps its connections open."),
+        "Find the client that keeps its connections open."),
     ClientMemory("client_memory", "memory for connections, streams and watches",
-        "New clients wait, and new watches are refused. Give the node more memory, or spread the clients over the members."),
+        "New clients wait or are refused, and so are new watches. Give the node more memory, or spread the clients over the members."),
+    IdleConnections("idle_connections", "idle connections",
+        "Those that were idle longest are closed for new clients. Use smaller connection pools, or give the node more memory."),
+    LoweredMemory("lowered_memory", "the memory of the process, which was lowered after the node had divided it",
+        "The kernel may kill the node under load. Restart the node, so that it plans for the new limit."),
+    MemoryWait("memory_wait", "the time for which requests wait for memory (5 s)",
+        "Large requests are starved. Find the heaviest client with `conuresh top --by client`, or give the node more memory."),
+    SlowClients("slow_clients", "memory for the requests and responses of slow clients",
+        "The slow ones fail while others wait. Give the node more memory, or send fewer large values over slow links at once."),
     PeerConnections("peer_connections", "connections to the peer port",
         "Only members should connect to that port."),
     Streams("streams", "streams of one gRPC connection",
@@ -87,14 +99,18 @@ limits! {
 }
 
 impl Limit {
-    /// Returns whether the limit shuts out every new client until others leave, so that a retry does not help.
+    /// Returns whether a retry does not help: the limit shuts clients out until others leave, or until an operator acts.
     fn is_blocking(self) -> bool {
-        use Limit::{
-            ClientMemory, Connections, Leases, MonitoringConnections, OpenFiles, Watchers,
-        };
         matches!(
             self,
-            ClientMemory | Connections | OpenFiles | MonitoringConnections | Watchers | Leases
+            Limit::ClientMemory
+                | Limit::Connections
+                | Limit::OpenFiles
+                | Limit::MonitoringConnections
+                | Limit::Watchers
+                | Limit::Leases
+                | Limit::LoweredMemory
+                | Limit::MemoryWait
         )
     }
 }
@@ -136,6 +152,27 @@ impl Metrics {
     /// Reports that a limit is reached now, by the runtime's clock.
     pub fn limit_reached(&self, limit: Limit) {
         self.limit_reached_at(limit, tokio::time::Instant::now().into_std());
+    }
+
+    /// Waits for `work`, and reports `limit` after each `interval` that it takes.
+    pub async fn reporting<T>(
+        &self,
+        limit: Limit,
+        interval: Duration,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        loop {
+            match tokio::time::timeout(interval, &mut work).await {
+                Ok(result) => return result,
+                Err(_) => self.limit_reached(limit),
+            }
+        }
+    }
+
+    /// Waits for memory, and reports a wait that starves its request.
+    pub async fn waiting_for_memory<T>(&self, taking: impl Future<Output = T>) -> T {
+        self.reporting(Limit::MemoryWait, STARVATION_TIME, taking).await
     }
 
     fn limit_reached_at(&self, limit: Limit, now: Instant) {

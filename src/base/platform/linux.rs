@@ -4,6 +4,7 @@ mod cgroup;
 mod descendants;
 mod gateways;
 mod resources;
+mod sockets;
 
 use std::ffi::{CStr, c_void};
 use std::fs::File;
@@ -24,6 +25,7 @@ pub(super) const EXTRA_SIGNALS: [std::ops::RangeInclusive<i32>; 2] = [30..=30, 3
 pub use self::descendants::{adopt_descendants, descendants};
 pub use self::gateways::container_gateways;
 pub use self::resources::{memory_bytes, process_sample};
+pub use self::sockets::SocketBuffers;
 
 /// Returns the address of a Unix socket that needs no file.
 pub fn abstract_socket(name: &str) -> io::Result<SocketAddr> {
@@ -49,12 +51,6 @@ pub(crate) fn set_thread_name(name: &CStr) {
 /// disconnects clients that have vanished or stopped reading.
 pub fn set_stall_timeout(listener: &TcpListener, timeout: Duration) -> io::Result<()> {
     SockRef::from(listener).set_tcp_user_timeout(Some(timeout))
-}
-
-/// Makes writes to the connections of a listener wait while `max_bytes` are unsent. Otherwise a client that reads nothing ties up
-/// megabytes of the kernel's memory.
-pub fn limit_unsent_bytes(listener: &TcpListener, max_bytes: u32) -> io::Result<()> {
-    SockRef::from(listener).set_tcp_notsent_lowat(max_bytes)
 }
 
 /// Fails if a listener on `address` would share its port with another. On Linux, `bind` itself refuses that.

@@ -1,6 +1,7 @@
 //! The counterparts of the calls in `linux.rs` for any Unix system. Hints do nothing.
 
 mod descendants;
+mod sockets;
 
 use std::ffi::{CStr, c_void};
 use std::fs::File;
@@ -15,6 +16,7 @@ use rustix::process::{Resource, getrlimit};
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
 pub use self::descendants::{adopt_descendants, descendants};
+pub use self::sockets::SocketBuffers;
 use crate::metrics::Sample;
 
 /// The signals that only this system has, and that do not concern a program.
@@ -44,11 +46,6 @@ pub(crate) fn set_thread_name(_name: &CStr) {}
 
 /// Does nothing: macOS has no timeout that accepted connections inherit.
 pub fn set_stall_timeout(_listener: &TcpListener, _timeout: Duration) -> io::Result<()> {
-    Ok(())
-}
-
-/// Leaves the size of the send buffers to the system.
-pub fn limit_unsent_bytes(_listener: &TcpListener, _max_bytes: u32) -> io::Result<()> {
     Ok(())
 }
 

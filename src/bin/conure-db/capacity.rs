@@ -1,10 +1,13 @@
 //! The adaptation of a node's limits to the memory and the open file limit of its process.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use conure_base::config::{Config, Limits};
 use conure_base::memory::{Demand, MemoryPlan};
+use conuredb::metrics::{Limit, Metrics};
 use conuredb::os::process;
+use tokio::time::sleep;
 
 use crate::workers;
 
@@ -17,6 +20,12 @@ const MEMORY_PER_WATCH_BYTES: u64 = 8 << 10;
 
 /// The memory of the process for each worker that it starts by default. A worker may hold a few large values outside the budgets.
 const MEMORY_PER_WORKER_BYTES: u64 = 128 << 20;
+
+/// The least memory that a node plans for because of a request. A smaller request is a hint to the scheduler, and no size.
+const MIN_REQUEST_BYTES: u64 = 256 << 20;
+
+/// The interval at which the limit of the process is read again.
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The memory that the process may use. It is read once, so that all parts of a node get the same plan.
 static TOTAL_BYTES: LazyLock<Option<u64>> = LazyLock::new(process::memory_bytes);
@@ -31,7 +40,40 @@ pub fn memory_plan(config: &Config) -> MemoryPlan {
     demand.connections = configured("limits.max_connections", config.limits.max_connections);
     (demand.serves_etcd, demand.has_tls) = (config.etcd_addr.is_some(), config.has_tls());
     demand.watches = configured("limits.max_watchers", config.limits.max_watchers);
-    MemoryPlan::new(Some(config.memory_bytes).filter(|bytes| *bytes > 0).or(*TOTAL_BYTES), demand)
+    let total_bytes = match (config.memory_bytes, config.memory_request_bytes) {
+        (0, 0) => *TOTAL_BYTES,
+        (0, request_bytes) => {
+            let needed_bytes = sufficient_bytes(request_bytes, demand, config);
+            Some(needed_bytes.min(TOTAL_BYTES.unwrap_or(u64::MAX)))
+        }
+        (configured_bytes, _) => Some(configured_bytes),
+    };
+    MemoryPlan::new(total_bytes, demand)
+}
+
+/// Returns a request, raised until the settings fit into it.
+fn sufficient_bytes(request_bytes: u64, demand: Demand, config: &Config) -> u64 {
+    let mut total_bytes = request_bytes.max(MIN_REQUEST_BYTES);
+    loop {
+        let plan = MemoryPlan::new(Some(total_bytes), demand);
+        let minimum_bytes = plan.minimum_bytes(config.limits.max_value_bytes);
+        let needed_bytes = plan.planned_bytes().max(minimum_bytes);
+        if needed_bytes <= total_bytes {
+            return total_bytes;
+        }
+        total_bytes = needed_bytes.checked_next_multiple_of(16 << 20).unwrap_or(u64::MAX);
+    }
+}
+
+/// Reports, for as long as it lasts, that the limit of the process has fallen below what the node has planned for.
+pub async fn monitor_limit(planned_bytes: u64, metrics: Arc<Metrics>) {
+    let assumed_bytes = planned_bytes.min(TOTAL_BYTES.unwrap_or(u64::MAX));
+    loop {
+        sleep(LIMIT_CHECK_INTERVAL).await;
+        if process::memory_bytes().is_some_and(|limit_bytes| limit_bytes < assumed_bytes) {
+            metrics.limit_reached(Limit::LoweredMemory);
+        }
+    }
 }
 
 /// Returns a warning if clients could make the node exceed its memory.
@@ -108,5 +150,21 @@ mod tests {
         assert_eq!(fitted(config.clone(), 8), (32_768, 1_048_576));
         config.origins.insert("limits.max_watchers", "--set".into());
         assert_eq!(fitted(config, 8), (32_768, 65_536));
+    }
+
+    #[test]
+    fn request_is_raised_to_what_the_settings_need() {
+        let planned_mib = |request_mib: u64, change: fn(&mut Config)| {
+            let mut config =
+                Config { memory_request_bytes: request_mib << 20, ..Config::default() };
+            change(&mut config);
+            assert_eq!(memory_warning(&config), None);
+            memory_plan(&config).total_bytes() >> 20
+        };
+        assert_eq!([32, 256, 300].map(|mib| planned_mib(mib, |_| ())), [256, 256, 300]);
+        assert_eq!(planned_mib(256, |it| it.limits.max_value_bytes = 32 << 20), 640);
+        assert_eq!(planned_mib(256, |it| it.eventual = true), 384);
+        assert!((500..1_000).contains(&planned_mib(256, |it| it.storage.cache_bytes = 256 << 20)));
+        assert_eq!(planned_mib(256, |it| it.memory_bytes = 1 << 30), 1_024);
     }
 }

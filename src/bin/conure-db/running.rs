@@ -38,7 +38,7 @@ use crate::listen::{Listeners, warn_about_loopback_name};
 use crate::options::{http_options, node_options, root_password_hash, start_options};
 use crate::preparation::ReplayProbes;
 use crate::secret_files::SecretFiles;
-use crate::{preparation, replica_restore, workers};
+use crate::{capacity, preparation, replica_restore, workers};
 
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
@@ -120,6 +120,8 @@ impl RunningNode {
         let disk = setup.disk.clone();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
+        let planned_bytes = capacity::memory_plan(config).total_bytes();
+        actix::spawn(capacity::monitor_limit(planned_bytes, metrics.clone()));
         let consensus = Arbiter::new();
         let seeds = Arc::new(HttpSeeds {
             tls: setup.tls.clone(),

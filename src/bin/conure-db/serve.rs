@@ -14,7 +14,7 @@ use conure_storage::storage::disk::{self, Disk};
 use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::logs::LogSwitch;
 use conuredb::os::closed_network::ClosedNetwork;
-use conuredb::os::net::TcpNetwork;
+use conuredb::os::net::{self, TcpNetwork};
 use conuredb::os::tls::{Tls, TlsNetwork};
 use conuredb::os::{files, heap, log_output};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -134,7 +134,9 @@ pub fn run_with_logger(
         log::warn!("{warning}");
     }
     capacity::fit(&mut config, files::raise());
-    let total_bytes = capacity::memory_plan(&config).total_bytes();
+    let plan = capacity::memory_plan(&config);
+    let total_bytes = plan.total_bytes();
+    net::fit_into(&plan);
     disk::set_memory_bytes(total_bytes);
     heap::fit_into(total_bytes);
     heap::extend_small_pages(workers::threads_with_small_pages(config.workers, total_bytes));

@@ -8,6 +8,7 @@ use tonic::Status;
 
 use crate::etcd::error::{self, EtcdError, failed_precondition, from_rejected_write};
 use crate::etcd::maintenance::http_endpoints::has_parameter;
+use crate::etcd::maintenance::probes::report_ready;
 use crate::etcd::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, HealthCheckRequest, HealthCheckResponse, Member,
     MemberListRequest, MemberListResponse, StatusRequest,
@@ -36,6 +37,7 @@ const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
 const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
 
 const ADDRESS_POLLS: usize = 40;
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -205,12 +207,11 @@ async fn set_alarm(alarm: Alarm, is_on: bool, call: &Call) -> Result<bool, Statu
 /// Serves gRPC's standard health check. The empty service name means the whole server.
 pub(crate) async fn health(
     request: HealthCheckRequest,
-    _: Arc<Call>,
+    call: Arc<Call>,
 ) -> Result<HealthCheckResponse, Status> {
-    match request.service.is_empty() {
-        true => Ok(HealthCheckResponse { status: SERVING }),
-        false => Err(Status::not_found("unknown service")),
-    }
+    request.service.is_empty().ok_or_else(|| Status::not_found("unknown service"))?;
+    let status = if report_ready(&call).is_ok() { SERVING } else { NOT_SERVING };
+    Ok(HealthCheckResponse { status })
 }
 
 /// Checks for `/health` that there are no alarms and that this node serves reads. The query may exclude alarms, and

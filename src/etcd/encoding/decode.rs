@@ -188,6 +188,16 @@ impl Decoder {
         }
     }
 
+    /// Returns the length of the incomplete message, if its framing tells.
+    fn message_bytes(&self) -> Option<usize> {
+        match self.framing {
+            Framing::Grpc { prefix: [_, length @ ..], filled: PREFIX_BYTES, .. } => {
+                Some(u32::from_be_bytes(length) as usize)
+            }
+            _ => None,
+        }
+    }
+
     /// Appends to a message of at most `max_bytes`, which takes up to `peak_bytes` while it is decoded.
     fn append(&mut self, bytes: &[u8], max_bytes: usize, peak_bytes: usize) {
         let len_bytes = self.buffer.len() + bytes.len();

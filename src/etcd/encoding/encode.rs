@@ -21,8 +21,9 @@ use crate::etcd::error::EtcdError;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::ResponseStream;
 use crate::etcd::transport::body::Slices;
-use crate::frontend::admission::UNCOUNTED_BYTES;
-use crate::frontend::trace;
+use crate::frontend::admission::{MAX_UNMONITORED_BYTES, UNCOUNTED_BYTES, Unsent};
+use crate::frontend::responses::Reservation;
+use crate::frontend::{Frontend, trace};
 
 /// Larger responses are encoded on another thread, so that the worker keeps serving its other connections.
 const MAX_INLINE_BYTES: usize = 8 * 1024 * 1024;
@@ -148,11 +149,23 @@ async fn encode_large<A: Message + Json + 'static>(
     // The client of a stream, such as a watch, is allowed to stop reading indefinitely. The exception is when this
     // response holds memory that large responses may be waiting for: then a stalled client is disconnected.
     let may_stall = is_streamed && !reservation.is_large();
-    let slices = Slices::new(reservation.attach(out));
+    let slices = slices_of(out, reservation, call);
     if may_stall {
         return Ok(slices);
     }
     Ok(slices.disconnect_on_stall(call.frontend().options.stall_timeout, call.client.clone()))
+}
+
+/// Ties a response to its memory. If it is dropped because its client is too slow, so is the connection, which would keep a slice.
+fn slices_of(mut response: Vec<u8>, reservation: Reservation, call: &Call) -> Slices {
+    if response.len() <= MAX_UNMONITORED_BYTES {
+        return Slices::new(reservation.attach(response));
+    }
+    response.shrink_to_fit();
+    let (Frontend { admission, metrics, .. }, client) = (call.frontend(), call.client.clone());
+    let (slow, metrics) = (admission.clients.slow.clone(), metrics.clone());
+    let disconnect = move || client.disconnect.notify_one();
+    Slices::large(Unsent::new([response.into()], reservation, slow, metrics, disconnect))
 }
 
 struct StreamEncoder<A> {
@@ -167,8 +180,9 @@ struct StreamEncoder<A> {
 impl<A: Message + Json + 'static> StreamEncoder<A> {
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         if let Some(slice) = self.slices.next() {
-            return Some(Ok(slice));
+            return Some(slice);
         }
+        self.call.set_sending_large_message(false);
         let response = match self.deferred.take() {
             Some(response) => response,
             None => self.responses.next().await?,
@@ -181,11 +195,12 @@ impl<A: Message + Json + 'static> StreamEncoder<A> {
         if len_bytes <= UNCOUNTED_BYTES {
             return Some(Ok(self.batch(&message, len_bytes)));
         }
+        self.call.set_sending_large_message(len_bytes > MAX_UNMONITORED_BYTES);
         match Box::pin(encode_large(message, len_bytes, self.format, true, &self.call)).await {
             Ok(slices) => self.slices = slices,
             Err(status) => return Some(Err(status)),
         }
-        self.slices.next().map(Ok)
+        self.slices.next()
     }
 
     /// Encodes `first` together with the small responses that are ready after it.

@@ -1,9 +1,9 @@
 //! Responses that are sent piece by piece, in memory that does not depend on their size.
 //!
 //! A task reads the listings of the response ([`crate::etcd::kv::listing`]) and encodes their records into small pieces, each when
-//! the connection has taken the previous one. A client that stops reading loses its response, which frees the memory and the
-//! pinned state. An error can then no longer be a response of its own: gRPC reports it in the trailers, and the gateway aborts
-//! the body.
+//! the connection has taken the previous one. A client that stops reading, or is slow and in the way of others, loses its response, which
+//! frees the memory and the pinned state. An error can then no longer be a response of its own. The gateway aborts the body. gRPC puts it into the trailers,
+//! but Go's client discards those in the middle of a message and reports `unexpected EOF`, so the node logs the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +29,11 @@ use crate::etcd::lease::{self, LeaseKeys};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::slots::Slot;
+use crate::frontend::admission::{Pace, ResponseMemory, SlowClients, Transfer};
+use crate::frontend::responses::Reservation;
 use crate::frontend::stall_timeout::StallTimeout;
-use crate::frontend::trace;
+use crate::frontend::{access_log, trace};
+use crate::metrics::Limit;
 
 /// The tag of `KeyValue::value`.
 const VALUE_TAG: u32 = 5;
@@ -48,6 +51,9 @@ pub(crate) fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>
         piece_bytes,
         max_stall: 2 * options.stall_timeout,
         stall_timeout: StallTimeout::new(call.frontend()),
+        pace: None,
+        sent_bytes: 0,
+        call: call.clone(),
     };
     let sending = tokio::spawn(trace::with_current_context(async move {
         let pieces = output.pieces.clone();
@@ -78,6 +84,30 @@ struct Output {
     piece_bytes: usize,
     max_stall: Duration,
     stall_timeout: StallTimeout,
+    /// The rate at which the client has read since the call last took memory, and the bytes since then.
+    pace: Option<Pace>,
+    sent_bytes: usize,
+    call: Arc<Call>,
+}
+
+/// The records that a call has in memory.
+struct Batch<'a> {
+    reservation: &'a mut Reservation,
+    sent_bytes: usize,
+}
+
+impl Transfer for Batch<'_> {
+    fn progress(&self) -> (usize, usize) {
+        (self.sent_bytes, self.reservation.len_bytes().saturating_sub(self.sent_bytes))
+    }
+
+    fn step_aside(&mut self, slow: &SlowClients) -> bool {
+        self.reservation.step_aside(slow)
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.reservation.is_awaited()
+    }
 }
 
 impl Output {
@@ -87,9 +117,12 @@ impl Output {
             .iter()
             .any(|it| matches!(it, Segment::Listing(listing, _) if listing.is_after_write));
         let sent = self.send_segments(outline.segments, call).await;
-        sent.map_err(
-            |error| if is_after_write { error::from_error_after_write(&error) } else { error },
-        )
+        let Err(error) = sent else { return Ok(()) };
+        let error = if is_after_write { error::from_error_after_write(&error) } else { error };
+        if !self.pieces.is_closed() {
+            access_log::log_aborted_response(error.message(), call.client.address, call.frontend());
+        }
+        Err(error)
     }
 
     async fn send_segments(&mut self, segments: Vec<Segment>, call: &Call) -> Result<(), Status> {
@@ -111,6 +144,9 @@ impl Output {
     ) -> Result<(), Status> {
         let (mut reader, mut encoded_bytes) = (listing.reader(call), 0);
         loop {
+            if reader.renews_memory() {
+                (self.pace, self.sent_bytes) = (None, 0);
+            }
             let batch = reader.next_batch().await?;
             if batch.is_empty() {
                 return if encoded_bytes == listing.encoded_bytes() {
@@ -191,11 +227,27 @@ impl Output {
         }
         let piece = Bytes::copy_from_slice(&self.buffer);
         self.buffer.clear();
+        self.sent_bytes += piece.len();
         let is_sent = tokio::select! {
             biased;
             sent = timeout(self.max_stall, self.pieces.send(piece)) => matches!(sent, Ok(Ok(()))),
             () = self.stall_timeout.clone().elapsed(|| 0) => false,
+            () = until_in_the_way(&mut self.pace, self.sent_bytes, &self.call) => false,
         };
         if is_sent { Ok(()) } else { Err(error::client_stalled()) }
+    }
+}
+
+/// Lets the memory of a slow client's call step aside, and resolves if its response must be dropped instead.
+async fn until_in_the_way(pace: &mut Option<Pace>, sent_bytes: usize, call: &Call) {
+    let (pace, frontend) = (pace.get_or_insert_with(Pace::start), call.frontend());
+    let slow = &frontend.admission.clients.slow;
+    loop {
+        pace.next_check().await;
+        if call.with_reservation(|reservation| {
+            pace.judge(&mut Batch { reservation, sent_bytes }, slow)
+        }) {
+            return frontend.metrics.limit_reached(Limit::SlowClients);
+        }
     }
 }

@@ -262,6 +262,11 @@ impl Reader<'_> {
         Ok(batch)
     }
 
+    /// Returns whether the next batch releases the memory of the earlier ones, and takes its own.
+    pub(crate) fn renews_memory(&self) -> bool {
+        self.listing.query.is_in_key_order() || self.round.len() == 0
+    }
+
     /// Returns whether the cursor reads values with their keys. Otherwise only those of the result are fetched.
     fn scans_values(&self) -> bool {
         let query = &self.listing.query;

@@ -132,8 +132,16 @@ async fn reserve_slot<'a>(
     call.check_deadline()?;
     let stall_timeout = call.frontend().options.stall_timeout;
     let max_wait = stall_timeout * (1 + sent_bytes / MIN_BYTES_PER_STALL_TIMEOUT) as u32;
-    match timeout(max_wait.min(call.time_left()), responses.reserve()).await {
-        Ok(slot) => Ok(slot.ok()),
+    let reserving = async {
+        let slot = responses.reserve().await.ok()?;
+        tokio::select! {
+            biased;
+            () = call.until_large_message_is_sent() => Some(slot),
+            () = responses.closed() => None,
+        }
+    };
+    match timeout(max_wait.min(call.time_left()), reserving).await {
+        Ok(slot) => Ok(slot),
         Err(_) => Err(client_stalled()),
     }
 }

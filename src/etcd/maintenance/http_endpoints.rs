@@ -51,7 +51,8 @@ pub(crate) async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
             reply(StatusCode::OK, JSON, full_body(version))
         }
         "/health" => {
-            let (status, reason) = match members::check_health(query, &call).await {
+            let checked = members::check_health(query, &call).await;
+            let (status, reason) = match checked.and_then(|()| Ok(probes::report_ready(&call)?)) {
                 Ok(()) => (StatusCode::OK, String::new()),
                 Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
             };
@@ -85,7 +86,7 @@ pub(crate) async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
                 Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
             }
         }
-        _ if !checks.is_empty() => match probes::run_all(checks, query, &call).await {
+        _ if !checks.is_empty() => match probes::run_all(path, checks, query, &call).await {
             Ok(lines)
                 if query
                     .split('&')

@@ -54,7 +54,12 @@ pub(crate) fn checks_for_path(path: &str) -> &'static [Check] {
 }
 
 /// Runs all checks that are not excluded. Returns a line for each, as `Err` if any failed.
-pub(crate) async fn run_all(checks: &[Check], query: &str, call: &Call) -> Result<String, String> {
+pub(crate) async fn run_all(
+    path: &str,
+    checks: &[Check],
+    query: &str,
+    call: &Call,
+) -> Result<String, String> {
     let (mut lines, mut has_failed) = (String::new(), false);
     for check in checks {
         let name: &str = check.into();
@@ -69,10 +74,22 @@ pub(crate) async fn run_all(checks: &[Check], query: &str, call: &Call) -> Resul
             }
         }
     }
+    if !has_failed
+        && path == "/readyz"
+        && let Err(reason) = report_ready(call)
+    {
+        return Err(format!("{lines}[-]shutdown failed: {reason}"));
+    }
     if has_failed { Err(lines) } else { Ok(lines) }
 }
 
-/// Serves `grpc.health.v1.Health/Watch`. The status does not change while the server runs, so it is sent once.
+/// Completes a probe by which a load balancer may route: fails it during a drain, and otherwise records that the node is polled.
+pub(crate) fn report_ready(call: &Call) -> Result<(), &'static str> {
+    let drain = &call.frontend().drain;
+    drain.reason().map_or(Ok(()), Err).inspect(|()| drain.note_probe())
+}
+
+/// Serves `grpc.health.v1.Health/Watch`. The status is sent once.
 pub(crate) async fn watch_health(
     mut requests: RequestStream<HealthCheckRequest>,
     responses: ResponseSender<HealthCheckResponse>,

@@ -202,6 +202,14 @@ impl Endpoint {
         matches!(self, Metrics | ClusterHealth | ClusterTop | Plain)
     }
 
+    /// Returns whether this is a probe or a request of monitoring, which is served beyond the limit on connections.
+    pub(crate) fn is_diagnostic(self) -> bool {
+        matches!(
+            self,
+            Endpoint::Plain | Endpoint::Health | Endpoint::Metrics | Endpoint::ClusterHealth
+        )
+    }
+
     /// Returns whether the call belongs to the `Auth` service, which includes logins.
     pub(crate) fn is_auth_call(self) -> bool {
         self.label().starts_with("/etcdserverpb.Auth/")

@@ -27,10 +27,9 @@ use crate::etcd::lease::{self, keep_alive};
 use crate::etcd::maintenance::{defragment, hash, http_endpoints, probes, snapshot};
 use crate::etcd::transport::body::RequestBody;
 use crate::etcd::{Etcd, concurrency, watch};
-use crate::frontend::access_control::{
-    self, CertificateRefusal, ClientCertificate, Credentials, RequiredPermission,
-};
+use crate::frontend::access_control::{self, CertificateRefusal, ClientCertificate, Credentials};
 use crate::frontend::access_log::{RequestInfo, RequestTracker};
+use crate::frontend::connections::{Busy, ConnectionHandle};
 use crate::frontend::eventual::Obstacle;
 use crate::frontend::protected_mode::{self, Restrictions};
 use crate::frontend::refusal::Refusal;
@@ -47,12 +46,21 @@ pub(crate) struct Client {
     pub restrictions: Restrictions,
     /// Whether the client's port serves only metrics, probes and the version.
     pub is_for_monitoring: bool,
+    /// `None` in a simulation, which has no listener.
+    pub connection: Option<ConnectionHandle>,
     /// A signal that closes the connection.
     pub disconnect: Notify,
     /// A signal that makes the client open another connection for its new calls.
     pub reconnect: Notify,
     /// The share of the reserve of calls that the connection may still use.
     pub reserved_calls: Arc<Semaphore>,
+}
+
+impl Client {
+    /// Keeps the connection from being closed as an idle one, until the result is dropped.
+    pub(crate) fn begin_request(&self) -> Option<Busy> {
+        self.connection.as_ref().map(ConnectionHandle::begin_request)
+    }
 }
 
 /// The status that the logs show for a stream whose responses are refusals.
@@ -77,7 +85,7 @@ pub(crate) async fn serve(
     );
     let required = endpoint.required_permission(&etcd.options.policy);
     // The load balancer gives the client's next connection to another node.
-    if frontend.drain.note_request(required == RequiredPermission::Keys) {
+    if frontend.drain.is_in_progress() {
         client.reconnect.notify_one();
     }
     let max_timeout = endpoint.max_timeout(&frontend.options);
@@ -107,6 +115,9 @@ pub(crate) async fn serve(
         response = handling => response,
         error = wait_for_abort(endpoint, &call) => Status::from(error).into_http(),
     };
+    if client.connection.as_ref().is_some_and(ConnectionHandle::is_in_lobby) {
+        client.reconnect.notify_one();
+    }
     if let Some(status) = response.extensions().get().and_then(|status| call.corrected(status)) {
         response = status.into_http();
     }
@@ -298,6 +309,12 @@ async fn admit(
     client: &Client,
     call: &Call,
 ) -> Result<(), Status> {
+    if let Some(connection) = client.connection.as_ref().filter(|it| it.is_in_lobby())
+        && !endpoint.is_diagnostic()
+    {
+        // Nothing has been done, so a client may retry any call.
+        Box::pin(connection.wait_for_permit()).await.map_err(error::from_stream_refusal)?;
+    }
     check_browser_request(request, endpoint, client, call).await.map_err(error::from_refusal)?;
     let headers = request.headers();
     let required = endpoint.required_permission(&call.etcd.options.policy);

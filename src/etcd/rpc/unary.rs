@@ -176,10 +176,9 @@ impl hyper::body::Body for UnaryBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = self.slices.next().map(Frame::data).or_else(|| {
-            std::mem::take(&mut self.has_trailers).then(|| Frame::trailers(encode::trailers(None)))
-        });
-        Poll::Ready(frame.map(Ok))
+        let frame = self.slices.next().map(|slice| slice.map(Frame::data));
+        let trailers = || Ok(Frame::trailers(encode::trailers(None)));
+        Poll::Ready(frame.or_else(|| std::mem::take(&mut self.has_trailers).then(trailers)))
     }
 
     fn is_end_stream(&self) -> bool {

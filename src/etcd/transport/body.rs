@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::inbox::Inbox;
 use crate::etcd::rpc::route::Client;
+use crate::frontend::admission::Unsent;
 
 /// The number of bytes handed to the connection at a time. Counting these slices shows whether a client is still
 /// reading.
@@ -45,13 +46,19 @@ impl RequestBody {
 #[derive(Default)]
 pub(crate) struct Slices {
     unsent: Bytes,
+    /// Takes the place of that for a large response.
+    large: Option<Unsent>,
     /// Counts the slices sent, if the client is monitored for stalls.
     sent: Option<Arc<AtomicU64>>,
 }
 
 impl Slices {
     pub(crate) fn new(response: Bytes) -> Slices {
-        Slices { unsent: response, sent: None }
+        Slices { unsent: response, ..Slices::default() }
+    }
+
+    pub(crate) fn large(response: Unsent) -> Slices {
+        Slices { large: Some(response), ..Slices::default() }
     }
 
     /// Closes the connection of `client` if it reads nothing for `stall_timeout`, because other responses may be
@@ -69,21 +76,28 @@ impl Slices {
     }
 
     pub(crate) fn len_bytes(&self) -> usize {
-        self.unsent.len()
+        self.large.as_ref().map_or(self.unsent.len(), Unsent::len_bytes)
     }
 }
 
 impl Iterator for Slices {
-    type Item = Bytes;
+    type Item = Result<Bytes, Status>;
 
-    fn next(&mut self) -> Option<Bytes> {
-        if self.unsent.len() <= SLICE_BYTES {
-            return Some(std::mem::take(self).unsent).filter(|last| !last.is_empty());
-        }
-        if let Some(sent) = &self.sent {
+    fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        let slice = match &mut self.large {
+            // A slice may wait in the connection for long, and must not keep the whole response alive.
+            Some(large) => match large.next_slice(SLICE_BYTES) {
+                Ok(slice) => Bytes::copy_from_slice(&slice.unwrap_or_default()),
+                Err(error) => return Some(Err(Status::unavailable(error.to_string()))),
+            },
+            None => self.unsent.split_to(SLICE_BYTES.min(self.unsent.len())),
+        };
+        if self.len_bytes() == 0 {
+            *self = Slices::default();
+        } else if let Some(sent) = &self.sent {
             sent.fetch_add(1, Ordering::Relaxed);
         }
-        Some(self.unsent.split_to(SLICE_BYTES))
+        (!slice.is_empty()).then_some(Ok(slice))
     }
 }
 

@@ -192,6 +192,7 @@ async fn serve_request(
     output: &Output<'_>,
     waiting_room: &WaitingRoom,
 ) {
+    let _busy = output.client.begin_request();
     let mut responding = pin!(async move {
         let response = tokio::select! {
             biased;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::stream::{self, BoxStream};
 use http::Request;
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -32,7 +33,7 @@ use crate::etcd::rpc::route::{self, Client};
 use crate::etcd::rpc::slots::RESERVED_CALLS_PER_CONNECTION;
 use crate::etcd::rpc::stream::monitor_leader;
 use crate::etcd::{Etcd, PortPolicy};
-use crate::frontend::connections::{ConnectionLimit, ConnectionPermit};
+use crate::frontend::connections::{Admitted, Api, ConnectionHandle, ConnectionLimit};
 use crate::frontend::protected_mode::{Exposure, Restrictions};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
@@ -41,8 +42,13 @@ use crate::platform;
 /// The first byte of a TLS connection. An HTTP connection begins with a letter.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// The interval of TCP's keep-alive probes, as in etcd. A NAT forgets a quiet connection, such as that of a JSON watch.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// TCP's keep-alive probes. A NAT forgets a quiet connection, such as that of a JSON watch. The stall timeout overrides the number
+/// of probes (see `TCP_USER_TIMEOUT` in tcp(7)), so several must fit into it.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(3));
+
+/// The time that an idle connection has to send `GOAWAY` when it must make room.
+const EVICTION_GRACE: Duration = Duration::from_millis(100);
 
 /// The backoff after a failed `accept`, typically because the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -66,15 +72,15 @@ impl Server {
     ) -> io::Result<Server> {
         let workers = Workers::start(threads)?;
         let for_clients =
-            Arc::new(ConnectionLimit::of_api(&etcd.frontend, etcd.options.max_connections));
+            ConnectionLimit::new(Api::Etcd, &etcd.frontend, etcd.options.max_connections);
         let for_monitoring =
-            Arc::new(ConnectionLimit::for_monitoring(&etcd.frontend, MAX_MONITORING_CONNECTIONS));
+            ConnectionLimit::new(Api::Monitoring, &etcd.frontend, MAX_MONITORING_CONNECTIONS);
         let costs = etcd.frontend.admission.clients.costs;
         let cost_bytes = costs.etcd_connection + if etcd.tls.is_some() { costs.tls } else { 0 };
         let mut ports = Vec::new();
         for (socket, policy) in sockets {
             platform::set_stall_timeout(&socket, etcd.frontend.options.stall_timeout)?;
-            platform::limit_unsent_bytes(&socket, etcd.frontend.gateway.memory.unsent_bytes())?;
+            etcd.frontend.admission.clients.sockets.prepare(&socket)?;
             socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
             let limit =
@@ -121,6 +127,7 @@ impl Etcd {
                 &self.frontend.options,
             ),
             is_for_monitoring: false,
+            connection: None,
             disconnect: Notify::new(),
             reconnect: Notify::new(),
             reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
@@ -139,26 +146,28 @@ struct Port {
     cost_bytes: usize,
 }
 
-/// A connection within the limit.
+/// A connection that may be read.
 struct Accepted {
-    stream: TcpStream,
+    /// It is not registered, so that the runtime of its worker can poll it.
+    stream: std::net::TcpStream,
     from: SocketAddr,
     policy: PortPolicy,
-    permit: ConnectionPermit,
+    admitted: Admitted,
 }
 
 impl Port {
-    /// Returns the port's connections. The stream keeps the one that waits for a permit, so polling it can be cancelled.
+    /// Returns the port's connections. The stream keeps the one that waits to be admitted, so polling it can be cancelled.
     fn into_connections(self) -> BoxStream<'static, Accepted> {
         stream::unfold(self, async |port| Some((port.accept().await, port))).boxed()
     }
 
     async fn accept(&self) -> Accepted {
         loop {
-            match self.listener.accept().await {
+            let accepted = self.listener.accept().await;
+            match accepted.and_then(|(stream, from)| Ok((stream.into_std()?, from))) {
                 Ok((stream, from)) => {
-                    let permit = self.limit.acquire(self.cost_bytes).await;
-                    return Accepted { stream, from, policy: self.policy, permit };
+                    let admitted = self.limit.admit(self.cost_bytes).await;
+                    return Accepted { stream, from, policy: self.policy, admitted };
                 }
                 Err(_) => sleep(ACCEPT_BACKOFF).await,
             }
@@ -174,32 +183,21 @@ async fn run(
 ) {
     let timeouts = &etcd.frontend.options.timeouts;
     let connections = GracefulShutdown::new();
-    // Connections that have not sent anything yet.
-    let mut awaiting_first_byte = FuturesUnordered::new();
     let mut leader_monitor = pin!(monitor_leader(&etcd));
     let mut accepted = stream::select_all(ports.into_iter().map(Port::into_connections));
     loop {
         tokio::select! {
             _ = &mut stopped => break,
             () = &mut leader_monitor => {}
-            Some(Accepted { stream, from, policy, permit }) = accepted.next() => {
-                awaiting_first_byte.push(timeout(timeouts.request, async move {
-                    stream.readable().await?;
-                    // Deregister the socket, so that the worker's own runtime polls it.
-                    stream.into_std().map(|stream| (stream, from, policy, permit))
-                }));
-            }
-            Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, policy, permit))) = readable {
+            Some(Accepted { stream, from, policy, admitted }) = accepted.next() => {
+                let (handle, watcher) = (admitted.handle.clone(), connections.watcher());
                 // Boxed, because each future that wraps it would hold it twice.
-                let serving = Box::pin(serve(etcd.clone(), stream, from, policy, connections.watcher()));
-                dispatcher.spawn(async move {
-                    serving.await;
-                    drop(permit);
-                });
-            },
+                let serving = Box::pin(serve(etcd.clone(), stream, from, policy, handle, watcher));
+                dispatcher.spawn(admitted.serve(serving, EVICTION_GRACE));
+            }
         }
     }
-    drop((accepted, awaiting_first_byte));
+    drop(accepted);
     etcd.closing.send_replace(true);
     let _ = timeout(timeouts.shutdown, connections.shutdown()).await;
 }
@@ -209,15 +207,16 @@ async fn serve(
     stream: std::net::TcpStream,
     address: SocketAddr,
     policy: PortPolicy,
+    connection: ConnectionHandle,
     shutdown_watcher: Watcher,
 ) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
+    let socket = etcd.frontend.admission.clients.sockets.bound(stream);
+    let Some(first_byte) = peek_first_byte(socket.tcp(), &etcd).await else { return };
     let _in_flight = InFlight::new(&etcd.frontend.metrics.http_connections);
     // Responses are small and latency-sensitive. If the connection is already closed, that is detected below.
-    let _ = stream.set_nodelay(true);
-    let keepalive =
-        TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
-    let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
+    let _ = socket.tcp().set_nodelay(true);
+    let _ = SockRef::from(socket.tcp()).set_tcp_keepalive(&KEEPALIVE);
     let client = |certificate, requires_tls| {
         let port = Exposure { is_open: policy.is_open, requires_tls };
         Arc::new(Client {
@@ -225,6 +224,7 @@ async fn serve(
             certificate,
             restrictions: Restrictions::of(address.ip(), port, &etcd.frontend.options),
             is_for_monitoring: policy.is_for_monitoring,
+            connection: Some(connection.clone()),
             disconnect: Notify::new(),
             reconnect: Notify::new(),
             reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
@@ -232,18 +232,14 @@ async fn serve(
     };
     let Some((acceptor, verifier)) = etcd.tls.as_ref().filter(|_| policy.is_tls != Some(false))
     else {
-        return serve_requests(stream, client(None, false), shutdown_watcher, &etcd).await;
+        return serve_requests(socket, client(None, false), shutdown_watcher, &etcd).await;
     };
-    let mut first = [0];
-    if !matches!(stream.peek(&mut first).await, Ok(1)) {
-        return;
-    }
-    if first[0] != TLS_HANDSHAKE && policy.is_tls.is_none() {
+    if first_byte != TLS_HANDSHAKE && policy.is_tls.is_none() {
         let client = client(None, !policy.allows_remote_plaintext);
-        return serve_requests(stream, client, shutdown_watcher, &etcd).await;
+        return serve_requests(socket, client, shutdown_watcher, &etcd).await;
     }
     // The state of TLS is large, and the future of every connection would have room for several copies.
-    match Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)))
+    match Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)))
         .await
         .map(|it| it.map(Box::new))
     {
@@ -261,6 +257,16 @@ async fn serve(
         }
         Ok(Err(_)) | Err(_) => {}
     }
+}
+
+/// Returns `None` if the client leaves or stays silent, or the server stops.
+async fn peek_first_byte(stream: &TcpStream, etcd: &Etcd) -> Option<u8> {
+    let (mut first, mut closing) = ([0], etcd.closing.subscribe());
+    let peeked = tokio::select! {
+        peeked = timeout(etcd.frontend.options.timeouts.request, stream.peek(&mut first)) => peeked,
+        _ = closing.wait_for(|is_closing| *is_closing) => return None,
+    };
+    matches!(peeked, Ok(Ok(1))).then_some(first[0])
 }
 
 /// Serves the requests of a connection until either side closes it.
@@ -291,7 +297,18 @@ async fn serve_requests(
             // Boxed, so that the future is freed when the response begins. A response may last for days.
             let response =
                 Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
-            async { Ok::<_, Infallible>(response.await) }
+            let (busy, client) = (client.begin_request(), client.clone());
+            async move {
+                let response = response.await;
+                if client.connection.as_ref().is_some_and(ConnectionHandle::should_give_way) {
+                    client.reconnect.notify_one();
+                }
+                let keeping_busy = move |error| {
+                    let _busy = &busy;
+                    error
+                };
+                Ok::<_, Infallible>(response.map(|body| body.map_err(keeping_busy)))
+            }
         });
         let connection =
             builder.serve_connection(TokioIo::new(CoalescingWriter::new(socket)), service);
@@ -312,8 +329,8 @@ async fn serve_requests(
     drop(shutdown_watcher);
 }
 
-/// Resolves when a connection should accept no new calls: the node drains, the server is stopping, or the client
-/// certificate is no longer valid. Running streams continue, and the client opens another connection for new calls.
+/// Resolves when a connection should accept no new calls: the node drains, the server is stopping, the connection must make room,
+/// or the client certificate is no longer valid. Running streams continue, and the client opens another connection for new calls.
 async fn drain_requested(client: &Client, etcd: &Etcd) {
     let mut closing = etcd.closing.subscribe();
     let invalidated = async {
@@ -322,8 +339,15 @@ async fn drain_requested(client: &Client, etcd: &Etcd) {
             None => std::future::pending().await,
         }
     };
+    let evicted = async {
+        match &client.connection {
+            Some(connection) => connection.until_evicted().await,
+            None => std::future::pending().await,
+        }
+    };
     tokio::select! {
         _ = closing.wait_for(|is_closing| *is_closing) => {}
+        () = evicted => {}
         () = client.reconnect.notified() => {}
         () = invalidated => {}
     }

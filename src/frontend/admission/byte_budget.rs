@@ -9,17 +9,18 @@
 //! [`WaitingRoom`] counts. Only when that is full too are requests refused.
 //!
 //! Two types rule out a deadlock. A [`MemoryHold`] may take the last bytes, so it gives up what it has before it waits. An
-//! [`ArrivingBody`] keeps what it has during a wait, so it takes parts only from the first half of the budget.
+//! [`super::ArrivingBody`] keeps what it has during a wait, so it takes parts only from the first half of the budget.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::WaitingRoom;
+use super::{ResponseMemory, SlowClients, Unsent, WaitingRoom};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
-use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, Pool};
+use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, MemoryPlan, Pool};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 use conure_node::actors::messages::{ClientId, Shares};
@@ -33,16 +34,19 @@ pub(crate) const STEP_BYTES: usize = STEP_FACTOR * UNCOUNTED_BYTES;
 /// The ratio of a step to the largest body that is not counted.
 const STEP_FACTOR: usize = 4;
 
-/// The most memory of a waiting request: what it has read before it began to wait, and the buffers of its connection.
-const WAITER_BYTES: usize = 32 * 1024;
+/// The memory of a waiting request besides its socket: what it has read before it began to wait.
+const WAITER_BYTES: usize = 16 * 1024;
 
 pub(super) struct ByteBudget {
     /// The bytes that are open to all clients.
     common: Arc<Pool>,
     reserve_bytes: usize,
     uncounted_bytes: usize,
+    /// The most memory of a waiting request.
+    waiter_bytes: usize,
     shares: Mutex<Shares>,
     waiting: WaitingRoom,
+    slow: SlowClients,
     metrics: Arc<Metrics>,
 }
 
@@ -50,18 +54,27 @@ impl ByteBudget {
     pub(crate) fn new(
         total_bytes: usize,
         reserve_bytes: usize,
-        uncounted_bytes: usize,
+        plan: &MemoryPlan,
         waiting: WaitingRoom,
+        slow: SlowClients,
         metrics: Arc<Metrics>,
     ) -> Arc<ByteBudget> {
-        let (common, shares) = (Pool::new(total_bytes - reserve_bytes), Mutex::default());
-        Arc::new(ByteBudget { common, reserve_bytes, uncounted_bytes, shares, waiting, metrics })
+        Arc::new(ByteBudget {
+            common: Pool::new(total_bytes - reserve_bytes),
+            reserve_bytes,
+            uncounted_bytes: plan.uncounted_body_bytes(),
+            waiter_bytes: WAITER_BYTES + plan.socket_bytes(),
+            shares: Mutex::default(),
+            waiting,
+            slow,
+            metrics,
+        })
     }
 
     /// Creates an empty share, which grows with a body.
     pub(crate) fn hold(self: &Arc<Self>) -> MemoryHold {
         let (budget, client) = (self.clone(), ClientId::default());
-        MemoryHold { budget, client, charge: None, refused_bytes: None }
+        MemoryHold { budget, client, charge: None, aside: None, refused_bytes: None }
     }
 
     fn in_steps(&self, len_bytes: usize) -> usize {
@@ -92,6 +105,8 @@ pub(crate) struct MemoryHold {
     budget: Arc<ByteBudget>,
     client: ClientId,
     charge: Option<Charge>,
+    /// The part that counts among the memory of slow clients instead.
+    aside: Option<Charge>,
     /// The size to which [`MemoryHold::grow`] last failed to grow.
     refused_bytes: Option<usize>,
 }
@@ -114,7 +129,13 @@ impl MemoryHold {
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
-        self.charge.as_ref().map_or(0, Charge::len_bytes)
+        self.charge.iter().chain(&self.aside).map(Charge::len_bytes).sum()
+    }
+
+    /// Returns a response that keeps this share until it is sent, or until it steps aside.
+    pub(crate) fn into_unsent(self, response: Bytes) -> Unsent {
+        let (slow, metrics) = (self.budget.slow.clone(), self.budget.metrics.clone());
+        Unsent::new([response], self, slow, metrics, || ())
     }
 
     /// Returns the bytes that the share lacks for a body of `len_bytes`, if any.
@@ -179,8 +200,12 @@ impl MemoryHold {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
-        self.wait_empty(WAITER_BYTES.min(len_bytes).max(self.held_bytes()), len_bytes, deadline)
-            .await
+        self.wait_empty(
+            self.budget.waiter_bytes.min(len_bytes).max(self.held_bytes()),
+            len_bytes,
+            deadline,
+        )
+        .await
     }
 
     /// Works like [`MemoryHold::wait_for`], for a caller that has `present_bytes` of the body in memory already. Like
@@ -223,8 +248,8 @@ impl MemoryHold {
         if budget.common.used_bytes() > budget.common.limit_bytes() / 2 {
             budget.metrics.limit_reached(Limit::BodyBytes);
         }
-        let taking = Box::pin(timeout_at(deadline, budget.common.clone().take(missing_bytes)));
-        let more = taking.await.map_err(|_| budget.refusal())?;
+        let taking = budget.metrics.waiting_for_memory(budget.common.clone().take(missing_bytes));
+        let more = Box::pin(timeout_at(deadline, taking)).await.map_err(|_| budget.refusal())?;
         self.add(more);
         Ok(())
     }
@@ -255,7 +280,11 @@ impl MemoryHold {
 
     /// Releases what a body of `len_bytes` does not need.
     pub(crate) fn shrink(&mut self, len_bytes: usize) {
-        let kept_bytes = self.budget.in_steps(len_bytes);
+        let mut kept_bytes = self.budget.in_steps(len_bytes);
+        if let Some(aside) = &mut self.aside {
+            aside.shrink_to(kept_bytes);
+            kept_bytes -= aside.len_bytes();
+        }
         let Some(charge) = self.charge.as_mut().filter(|it| it.len_bytes() > kept_bytes) else {
             return;
         };
@@ -268,49 +297,62 @@ impl MemoryHold {
     /// Releases all bytes, so that the share can cover another body.
     pub(crate) fn release(&mut self) {
         self.shrink(0);
-        self.charge = None;
+        (self.charge, self.aside) = (None, None);
     }
 }
 
-/// The share of a request body that has not arrived completely. It may wait for the rest while it holds a part.
-pub(crate) struct ArrivingBody(MemoryHold);
-
-impl ArrivingBody {
-    /// Creates an empty share of the budget of `hold`.
-    pub(crate) fn new(hold: &MemoryHold) -> ArrivingBody {
-        ArrivingBody(hold.new_empty())
-    }
-
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.0.held_bytes()
-    }
-
-    /// Grows the share to cover the first `len_bytes`, unless that would fill more than half of the budget.
-    pub(crate) fn try_cover_part(&mut self, len_bytes: usize) -> bool {
-        let missing_bytes = self.0.missing_bytes(len_bytes);
-        missing_bytes.is_none_or(|missing| self.0.budget.common.is_half_empty_after(missing))
-            && self.0.try_grow(len_bytes)
-    }
-
-    /// Waits until the share covers the most that the body can take, so that it never waits again. `on_wait` runs before a wait,
-    /// and its result is dropped afterwards.
-    pub(crate) async fn cover_all<T>(
-        &mut self,
-        max_bytes: usize,
-        timeout: Duration,
-        on_wait: impl FnOnce() -> T,
-    ) -> Result<(), Refusal> {
-        if self.0.try_grow(max_bytes) {
-            return Ok(());
+/// The operations of an [`super::ArrivingBody`].
+impl MemoryHold {
+    /// Grows the share to cover `len_bytes`: where it is if it has stepped aside, and otherwise within the first half of the budget.
+    pub(super) fn try_grow_partly(&mut self, len_bytes: usize) -> bool {
+        let Some(missing_bytes) = self.missing_bytes(len_bytes) else { return true };
+        if self.is_aside() {
+            return self.step_aside(len_bytes);
         }
-        let (_waiting, place) =
-            (on_wait(), self.0.budget.waiting.try_take(WAITER_BYTES.min(max_bytes)));
-        Box::pin(self.0.wait_in(place, max_bytes, Instant::now() + timeout)).await
+        self.budget.common.is_half_empty_after(missing_bytes) && self.try_grow(len_bytes)
     }
 
-    /// Moves out the share of the complete body, leaving an empty one.
-    pub(crate) fn finish(&mut self) -> MemoryHold {
-        self.0.take()
+    /// Works like [`MemoryHold::wait_for`], but keeps what the share has.
+    pub(super) async fn wait_keeping(
+        &mut self,
+        len_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        let place = self.budget.waiting.try_take(self.budget.waiter_bytes.min(len_bytes));
+        self.wait_in(place, len_bytes, deadline).await
+    }
+
+    pub(super) fn is_aside(&self) -> bool {
+        self.aside.is_some() && self.charge.is_none()
+    }
+
+    /// Replaces the share by one for `len_bytes` among the memory of slow clients. Changes nothing if that is full.
+    pub(super) fn step_aside(&mut self, len_bytes: usize) -> bool {
+        let (share, len_bytes) = (&self.budget.slow.share, self.budget.in_steps(len_bytes.max(1)));
+        let mut aside = self.aside.take().unwrap_or_else(|| share.charge(0));
+        let has_room = aside.grow_within(len_bytes, share.limit_bytes());
+        if has_room {
+            self.release();
+        }
+        self.aside = Some(aside).filter(|aside| aside.len_bytes() > 0);
+        has_room
+    }
+
+    pub(super) fn slow_clients(&self) -> &SlowClients {
+        &self.budget.slow
+    }
+
+    pub(super) fn refusal_of_slow_client(&self) -> Refusal {
+        self.budget.metrics.limit_reached(Limit::SlowClients);
+        let detail = "the request body arrives too slowly, and other requests need its memory; try again later, or give the \
+            node more memory";
+        Refusal::Overloaded(detail.into())
+    }
+}
+
+impl ResponseMemory for MemoryHold {
+    fn is_awaited(&self) -> bool {
+        self.budget.common.has_waiters()
     }
 }
 
@@ -327,16 +369,17 @@ mod tests {
     use super::*;
     use crate::frontend::admission::ClientMemory;
     use crate::frontend::trace::{RequestContext, RequestIds};
-    use crate::memory::MemoryPlan;
 
     #[tokio::test]
     async fn reserve_is_left_to_a_client_that_holds_little() {
         let plan = MemoryPlan::assumed();
+        let clients = ClientMemory::new(&plan);
         let budget = ByteBudget::new(
             16 * STEP_BYTES,
             4 * STEP_BYTES,
-            UNCOUNTED_BYTES,
-            WaitingRoom::new(&plan, &ClientMemory::new(&plan)),
+            &plan,
+            WaitingRoom::new(&plan, &clients),
+            clients.slow,
             Arc::new(Metrics::new("test")),
         );
         let hold_for = async |port: u16, steps: usize| {

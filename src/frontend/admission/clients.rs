@@ -2,12 +2,16 @@
 //!
 //! Each takes a fixed amount from one budget ([`ClientCosts`]). A connection waits for it. Streams and watches are refused
 //! instead, a little earlier, so that other clients can still connect. Watches are the first to be refused, so that they cannot
-//! keep a lease from being renewed or a snapshot from being saved.
+//! keep a lease from being renewed or a snapshot from being saved. Idle connections are closed before any of that happens.
+//!
+//! Most of the budget is usually free, so it also lends memory: to enlarged buffers, to waiting requests, and to slow transfers.
 
 use std::sync::Arc;
 
+use super::SlowClients;
+use crate::frontend::connections::OpenConnections;
 use crate::frontend::refusal::Refusal;
-use crate::memory::{Charge, ClientCosts, MemoryPlan, Pool};
+use crate::memory::{Charge, ClientCosts, MemoryPlan, Pool, SocketBudget};
 use crate::metrics::{Limit, Metrics};
 
 /// A buffer that grows by more than this must leave half of the buffers' share to others.
@@ -34,19 +38,29 @@ pub(crate) struct ClientMemory {
     pub costs: ClientCosts,
     /// The share of the budget that enlarged buffers may take, so that large headers cannot shut out new connections.
     buffers: Arc<Pool>,
+    pub sockets: SocketBudget,
+    pub slow: SlowClients,
+    pub connections: Arc<OpenConnections>,
 }
 
 impl ClientMemory {
     pub(crate) fn new(plan: &MemoryPlan) -> ClientMemory {
-        let (pool, buffers) = (Pool::new(plan.client_bytes()), Pool::new(plan.client_bytes() / 2));
-        ClientMemory { pool, costs: plan.client_costs(), buffers }
+        let (pool, limit_bytes) = (Pool::new(plan.client_bytes()), plan.client_bytes());
+        let socket_growth = pool.share(limit_bytes / 4, limit_bytes / 4 * 3);
+        ClientMemory {
+            costs: plan.client_costs(),
+            buffers: pool.share(limit_bytes / 2, limit_bytes / 16 * 15),
+            sockets: SocketBudget::new(plan.socket_bytes(), socket_growth),
+            slow: SlowClients::new(&pool),
+            connections: Arc::default(),
+            pool,
+        }
     }
 
     /// Takes memory by which a connection's buffer outgrows its usual cost.
-    pub(crate) fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<[Charge; 2]> {
+    pub(crate) fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<Charge> {
         let divisor = if len_bytes <= USUAL_GROWTH_BYTES { 1 } else { 2 };
-        let share = self.buffers.take_within(len_bytes, self.buffers.limit_bytes() / divisor)?;
-        Some([share, self.pool.take_within(len_bytes, self.pool.limit_bytes() / 16 * 15)?])
+        self.buffers.take_within(len_bytes, self.buffers.limit_bytes() / divisor)
     }
 
     pub(crate) fn subscribe(
@@ -63,7 +77,15 @@ impl ClientMemory {
             Subscription::OtherStream => (self.costs.stream, limit_bytes / 16),
             Subscription::Value { len_bytes } => (len_bytes, limit_bytes / 4),
         };
-        self.pool.take_within(len_bytes, limit_bytes - reserve_bytes).ok_or_else(|| {
+        let max_bytes = limit_bytes - reserve_bytes;
+        let from_idle_connections = || {
+            let excess_bytes = (self.pool.used_bytes() + len_bytes).saturating_sub(max_bytes);
+            self.connections.free_memory(excess_bytes).then(|| {
+                metrics.limit_reached(Limit::IdleConnections);
+                self.pool.charge(len_bytes)
+            })
+        };
+        self.pool.take_within(len_bytes, max_bytes).or_else(from_idle_connections).ok_or_else(|| {
             metrics.limit_reached(Limit::ClientMemory);
             Refusal::Overloaded(format!(
                 "this node has reached its memory limit for connections, streams and watches ({} MiB); use another \

@@ -12,7 +12,7 @@ use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
 use actix_web::http::header;
 use actix_web::web::Payload;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 
 use super::connection::{Control, InProgress};
@@ -82,8 +82,9 @@ impl RequestBody {
         self.wait_for_memory(announced, timeout, &mut share).await?;
         let progress = Progress::default();
         let receive = async {
-            let mut body = BytesMut::with_capacity(announced);
-            while let Some(chunk) = self.next().await {
+            let (mut body, whole_bytes) =
+                (Vec::with_capacity(announced), self.len_bytes.map(|_| announced));
+            while let Some(chunk) = share.receive(&mut body, whole_bytes, self.next()).await? {
                 let chunk = chunk.map_err(|error| {
                     Problem::new(Code::BadBody, format!("incomplete request body: {error}"))
                 })?;
@@ -94,7 +95,8 @@ impl RequestBody {
                 if !share.try_cover_part(len_bytes) {
                     progress.note();
                     // The wait must end first, so that it is not blamed on the client.
-                    self.wait_for_memory(limit.bytes, timeout / 2, &mut share).await?;
+                    let max_bytes = whole_bytes.unwrap_or(limit.bytes);
+                    self.wait_for_memory(max_bytes, timeout / 2, &mut share).await?;
                     progress.note();
                 }
                 if len_bytes / BODY_STEP_BYTES > body.len() / BODY_STEP_BYTES {
@@ -105,7 +107,7 @@ impl RequestBody {
             trace::record_bytes(body.len());
             *hold = share.finish();
             hold.shrink(body.len());
-            Ok(body.freeze())
+            Ok(Bytes::from(body))
         };
         let Ok(body) = trace::time_body_read(progress.unless_stalled(timeout, receive)).await
         else {

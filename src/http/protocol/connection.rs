@@ -24,6 +24,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::heads::HeadScanner;
 use crate::frontend::admission::ClientMemory;
+use crate::frontend::connections::{Busy, ConnectionHandle};
 use crate::frontend::stall_timeout::StallTimeout;
 use crate::memory::{Charge, MemoryPlan};
 
@@ -46,7 +47,8 @@ pub(crate) struct Connection<S> {
     /// What was read beyond the heads that actix-http may have.
     withheld: Bytes,
     head_memory: HeadMemory,
-    is_output_blocked: bool,
+    /// Set while the output is blocked. The rest of a response is then still in the buffer of actix-http.
+    blocked_output: Option<Busy>,
     /// Resolves when the output has been blocked for too long.
     stall: Option<LocalBoxFuture<'static, ()>>,
 }
@@ -60,11 +62,11 @@ struct HeadMemory {
 }
 
 /// The handle with which a request controls its connection.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Control(Rc<ControlState>);
 
-#[derive(Default)]
 struct ControlState {
+    handle: ConnectionHandle,
     is_paused: Cell<bool>,
     requests: Cell<usize>,
     /// Set when a handler has consumed all input, and then the number of bytes that are known to follow in its body.
@@ -75,12 +77,26 @@ struct ControlState {
 }
 
 /// Marks a request as in progress, until its response has been handed over.
-pub(crate) struct InProgress(Control);
+pub(crate) struct InProgress {
+    control: Control,
+    _busy: Busy,
+}
 
 impl Control {
+    fn new(handle: ConnectionHandle) -> Control {
+        let (is_paused, requests, awaited_bytes, reader, stall_timeout) = Default::default();
+        let state =
+            ControlState { handle, is_paused, requests, awaited_bytes, reader, stall_timeout };
+        Control(Rc::new(state))
+    }
+
+    pub(crate) fn handle(&self) -> &ConnectionHandle {
+        &self.0.handle
+    }
+
     pub(crate) fn begin_request(&self) -> InProgress {
         self.0.requests.update(|count| count + 1);
-        InProgress(self.clone())
+        InProgress { control: self.clone(), _busy: self.0.handle.begin_request() }
     }
 
     /// Reports that the request needs more input, of which `len_bytes` are known to be its body.
@@ -120,8 +136,8 @@ impl Control {
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.0.0.requests.update(|count| count - 1);
-        self.0.wake_reader();
+        self.control.0.requests.update(|count| count - 1);
+        self.control.wake_reader();
     }
 }
 
@@ -130,8 +146,8 @@ impl HeadMemory {
     fn poll_cover(&mut self, cx: &mut Context<'_>, head_bytes: usize) -> Poll<()> {
         while head_bytes.min(MAX_BUFFER_BYTES) > self.max_head_bytes {
             // The head keeps its buffer, and the next request gets another.
-            if let Some(charges) = self.clients.try_enlarge_buffer(2 * self.max_head_bytes) {
-                self.charges.extend(charges);
+            if let Some(charge) = self.clients.try_enlarge_buffer(2 * self.max_head_bytes) {
+                self.charges.push(charge);
                 self.max_head_bytes *= 2;
             } else {
                 let retry = self.retry.get_or_insert_with(|| Box::pin(sleep(RETRY_DELAY)));
@@ -144,17 +160,22 @@ impl HeadMemory {
 }
 
 impl<S> Connection<S> {
-    pub(crate) fn new(stream: S, plan: &MemoryPlan, clients: ClientMemory) -> Connection<S> {
+    pub(crate) fn new(
+        stream: S,
+        handle: ConnectionHandle,
+        plan: &MemoryPlan,
+        clients: ClientMemory,
+    ) -> Connection<S> {
         let (charges, max_head_bytes) = (Vec::new(), USUAL_HEAD_BYTES);
         Connection {
             stream,
-            control: Control::default(),
+            control: Control::new(handle),
             round_bytes: plan.read_round_bytes(),
             read_bytes: 0,
             heads: HeadScanner::new(plan.pipelined_requests()),
             withheld: Bytes::new(),
             head_memory: HeadMemory { clients, charges, max_head_bytes, retry: None },
-            is_output_blocked: false,
+            blocked_output: None,
             stall: None,
         }
     }
@@ -192,7 +213,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         // Between two rounds, actix-http parses all that it has, and starts the next request unless one is in progress.
         if let Some(body_bytes) = state.awaited_bytes.take() {
             this.heads.restart_in_body(body_bytes);
-        } else if read_bytes == 0 && state.requests.get() == 0 && !this.is_output_blocked {
+        } else if read_bytes == 0 && state.requests.get() == 0 && this.blocked_output.is_none() {
             this.heads.restart();
         }
         if read_bytes >= this.round_bytes || read_bytes > 0 && !this.withheld.is_empty() {
@@ -232,12 +253,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, control, is_output_blocked, stall, .. } = self.get_mut();
+        let Connection { stream, control, blocked_output, stall, .. } = self.get_mut();
         let written = Pin::new(stream).poll_write(cx, bytes);
-        let was_blocked = std::mem::replace(is_output_blocked, written.is_pending());
+        if written.is_pending() {
+            blocked_output.get_or_insert_with(|| control.handle().begin_request());
+        }
         if written.is_ready() {
             *stall = None;
-            if was_blocked {
+            if blocked_output.take().is_some() {
                 control.wake_reader();
             }
         } else if let Some(stall_timeout) = &*control.0.stall_timeout.borrow() {

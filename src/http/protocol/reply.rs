@@ -28,7 +28,7 @@ use serde::Serialize;
 use super::body::Unread;
 use super::headers::{REVISION, STALE_MS};
 use crate::frontend::top::StreamLoad;
-use crate::http::admission::MemoryHold;
+use crate::http::admission::{MAX_UNMONITORED_BYTES, MemoryHold, Unsent};
 use crate::types::Revision;
 
 /// The size of the pieces that are copied into a connection's write buffer, which may exceed its size by one piece.
@@ -66,6 +66,8 @@ enum Content {
     /// For statuses that must not have a body.
     None,
     Bytes(Bytes),
+    /// A large body with its share of the byte budget.
+    Large(Unsent),
     /// A streamed body, produced while the client stays connected.
     Stream(BoxBody, Option<Box<StreamLoad>>),
 }
@@ -165,7 +167,12 @@ impl Reply {
 
     /// Keeps the body's share of the byte budget until the body has been sent.
     pub(crate) fn holding(mut self, hold: MemoryHold) -> Reply {
-        self.hold = Some(hold);
+        match &mut self.body {
+            Content::Bytes(bytes) if bytes.len() > MAX_UNMONITORED_BYTES => {
+                self.body = Content::Large(hold.into_unsent(std::mem::take(bytes)));
+            }
+            _ => self.hold = Some(hold),
+        }
         self
     }
 
@@ -217,6 +224,7 @@ impl MessageBody for Body {
         match &self.content {
             Content::None => BodySize::None,
             Content::Bytes(bytes) => BodySize::Sized(bytes.len() as u64),
+            Content::Large(unsent) => BodySize::Sized(unsent.len_bytes() as u64),
             Content::Stream(stream, _) => stream.size(),
         }
     }
@@ -229,6 +237,9 @@ impl MessageBody for Body {
             Content::Bytes(bytes) if !bytes.is_empty() => {
                 let slice = SLICE_BYTES.min(bytes.len());
                 Poll::Ready(Some(Ok(bytes.split_to(slice))))
+            }
+            Content::Large(unsent) => {
+                Poll::Ready(unsent.next_slice(SLICE_BYTES).map_err(Into::into).transpose())
             }
             Content::Stream(stream, load) => {
                 let chunk = Pin::new(stream).poll_next(cx);

@@ -26,14 +26,18 @@ use tokio::time::{Instant, sleep_until};
 use super::cursor::ScanPlan;
 use super::page::{self, ENTRIES_PER_YIELD};
 use crate::frontend::reads::Reads;
-use crate::http::admission::{MemoryHold, Permit};
+use crate::http::admission::{MemoryHold, Permit, Unsent};
 use crate::http::error::{Code, Problem};
 use crate::http::kv::item;
+use crate::http::protocol::reply::SLICE_BYTES;
 use crate::sync::Mutex;
 use conure_node::actors::messages::{RequestError, View};
 
 /// The size at which a chunk accepts no more entries.
 const CHUNK_BYTES: usize = 64 * 1024;
+
+/// A larger chunk is sent in slices. The connection would copy it whole, and keep its enlarged buffer.
+pub(crate) const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
 
 /// The maximum time that a client may take to request the next chunk.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
@@ -44,6 +48,8 @@ pub(crate) struct NdjsonStream {
     /// The scan between chunks. `None` while `reading` has it.
     scan: Option<ChunkedScan>,
     reading: Option<ChunkRead>,
+    /// The rest of a chunk with a large value.
+    unsent: Option<Unsent>,
     has_yielded: bool,
     state: State,
     /// Resolves when the client's read permission is revoked.
@@ -112,6 +118,7 @@ impl NdjsonStream {
             source,
             scan: Some(ChunkedScan { reads, plan, remaining: limit, hold, is_finished: false }),
             reading: None,
+            unsent: None,
             has_yielded,
             state,
             revoked,
@@ -121,7 +128,17 @@ impl NdjsonStream {
 
     /// Polls for the next chunk of the body.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, io::Error>>> {
+        if let Some(unsent) = &mut self.unsent
+            && let Some(slice) = unsent.next_slice(SLICE_BYTES).transpose()
+        {
+            return Poll::Ready(Some(slice.map_err(io::Error::other)));
+        }
+        self.unsent = None;
         Poll::Ready(match ready!(self.poll_lines(context)) {
+            Some(Ok(lines)) if lines.len() > LARGE_CHUNK_BYTES => {
+                self.unsent = Some(self.with_memory(lines.into()));
+                return self.poll(context);
+            }
             Some(Ok(lines)) => Some(Ok(lines.into())),
             Some(Err(problem)) => {
                 Some(Ok(format!("{}\n", json!({ "error": problem.document() })).into()))
@@ -130,6 +147,12 @@ impl NdjsonStream {
             None => matches!(self.state, State::Failed)
                 .then(|| Err(io::Error::other("range stream aborted"))),
         })
+    }
+
+    /// Attaches the memory of the lines that were just returned to their `encoding`.
+    pub(crate) fn with_memory(&mut self, encoding: Bytes) -> Unsent {
+        let scan = self.scan.as_mut().expect("a stream has its scan between chunks");
+        scan.hold.take().into_unsent(encoding)
     }
 
     /// Polls for the next complete lines. The stream ends after an error.

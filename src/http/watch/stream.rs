@@ -2,7 +2,6 @@
 //! socket accepts them.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -11,15 +10,18 @@ use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
-use super::super::admission::{MemoryHold, WatchPermit};
+use super::super::admission::{
+    MAX_UNMONITORED_BYTES, MemoryHold, ResponseMemory, TooSlow, Unsent, WatchPermit,
+};
 use super::super::error::Problem;
 use super::super::protocol::reply::SLICE_BYTES;
 use super::position::{Position, Positions};
 use super::wire;
 use crate::frontend::access_control::{self, StreamAuth};
-use crate::frontend::trace;
+use crate::frontend::{Frontend, trace};
 use crate::http::State;
-use crate::http::scan::ndjson::NdjsonStream;
+use crate::http::scan::ndjson::{LARGE_CHUNK_BYTES, NdjsonStream};
+use crate::metrics::Gauge;
 use crate::types::{KeyRange, Revision};
 use conure_node::actors::messages::{Batch, Feed, RequestError, Watching};
 
@@ -30,6 +32,9 @@ pub(crate) struct EventStream {
     /// kept in `batch`, so that it still counts against the memory limits.
     parts: VecDeque<Bytes>,
     batch: Option<Arc<Batch>>,
+    /// Takes the place of both for a large batch.
+    unsent: Option<Unsent>,
+    frontend: Arc<Frontend>,
     /// The revision up to which all events have been delivered.
     delivered: Revision,
     positions: Positions,
@@ -51,6 +56,19 @@ pub(crate) struct EventStream {
     _permit: WatchPermit,
 }
 
+/// What a large batch keeps in the budgets.
+struct BatchMemory {
+    _batch: Arc<Batch>,
+    _hold: MemoryHold,
+    waiters: Gauge,
+}
+
+impl ResponseMemory for BatchMemory {
+    fn is_awaited(&self) -> bool {
+        self.waiters.get() > 0
+    }
+}
+
 impl EventStream {
     pub(crate) fn new(
         watching: Watching,
@@ -64,6 +82,8 @@ impl EventStream {
             feed: watching.feed,
             parts: [wire::preamble(position)].into(),
             batch: None,
+            unsent: None,
+            frontend: state.frontend.clone(),
             delivered: position.revision,
             positions,
             is_finished: false,
@@ -145,7 +165,15 @@ impl EventStream {
             let encode = |batch: &Batch| wire::encode_batch(batch, self.positions.current());
             self.parts.extend(batch.wire(is_plain, encode).iter().cloned());
         }
-        self.batch = Some(batch);
+        if batch.len_bytes() <= MAX_UNMONITORED_BYTES {
+            self.batch = Some(batch);
+            return;
+        }
+        let Frontend { admission, metrics, .. } = &*self.frontend;
+        let waiters = metrics.memory.waiters.clone();
+        let memory = BatchMemory { _batch: batch, _hold: self.hold.take(), waiters };
+        let (parts, slow) = (self.parts.drain(..), admission.clients.slow.clone());
+        self.unsent = Some(Unsent::new(parts, memory, slow, metrics.clone(), || ()));
     }
 
     /// Sends the feed's position if it is ahead of the last event id. An idle watch then resumes from there, and not from
@@ -168,7 +196,7 @@ impl EventStream {
 }
 
 impl MessageBody for EventStream {
-    type Error = Infallible;
+    type Error = TooSlow;
 
     fn size(&self) -> BodySize {
         BodySize::Stream
@@ -177,9 +205,14 @@ impl MessageBody for EventStream {
     fn poll_next(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Infallible>>> {
+    ) -> Poll<Option<Result<Bytes, TooSlow>>> {
         let stream = self.get_mut();
         loop {
+            if let Some(unsent) = &mut stream.unsent
+                && let Some(slice) = unsent.next_slice(SLICE_BYTES).transpose()
+            {
+                return Poll::Ready(Some(slice));
+            }
             while let Some(part) = stream.parts.front_mut() {
                 let slice = part.split_to(SLICE_BYTES.min(part.len()));
                 if part.is_empty() {
@@ -190,7 +223,7 @@ impl MessageBody for EventStream {
                     return Poll::Ready(Some(Ok(slice)));
                 }
             }
-            stream.batch = None;
+            (stream.batch, stream.unsent) = (None, None);
             stream.hold.release();
             if stream.is_finished {
                 return Poll::Ready(None);
@@ -201,6 +234,9 @@ impl MessageBody for EventStream {
             }
             if let Some(keys) = &mut stream.keys {
                 match ready!(keys.poll_lines(cx)) {
+                    Some(Ok(lines)) if lines.len() > LARGE_CHUNK_BYTES => {
+                        stream.unsent = Some(keys.with_memory(wire::initial_puts(&lines)));
+                    }
                     Some(Ok(lines)) => stream.parts.push_back(wire::initial_puts(&lines)),
                     Some(Err(problem)) => stream.fail(problem),
                     None => stream.keys = None,

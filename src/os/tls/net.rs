@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::Tls;
 use super::socket::Socket;
 use super::trust::node_names;
+use crate::memory::BoundedSocket;
 use crate::os::net;
 use conure_base::config::HostPort;
 use conure_node::actors::peer::handshake;
@@ -94,12 +95,10 @@ impl Network for TlsNetwork {
         let address = address.to_owned();
         Box::pin(async move {
             let host = ServerName::try_from(host_of(&address)?).map_err(io::Error::other)?;
-            let stream = net::connect(&address).await?;
+            let stream = net::bounded(net::connect(&address).await?);
             match connector.connect(host, Socket::new(stream)).await {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn Stream>),
-                Err(_) if is_mixed => {
-                    Ok(Box::new(net::connect(&address).await?) as Box<dyn Stream>)
-                }
+                Err(_) if is_mixed => net::TcpNetwork.connect(&address).await,
                 Err(error) => {
                     // rustls reports what it has received and refused as `InvalidData`. A connection that just closes has another kind.
                     Err(io::Error::new(error.kind(), describe_handshake_error(error)))
@@ -134,7 +133,7 @@ impl Listener for TlsListener {
             let (stream, from) = self.socket.accept().await?;
             // On macOS this fails if the peer has already reset the connection.
             let _ = stream.set_nodelay(true);
-            let opening = Box::pin(open(stream, self.tls.clone(), self.is_mixed));
+            let opening = Box::pin(open(net::bounded(stream), self.tls.clone(), self.is_mixed));
             Ok(Incoming { from: from.to_string(), opening })
         })
     }
@@ -144,8 +143,8 @@ impl Listener for TlsListener {
     }
 }
 
-async fn open(mut stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Opened> {
-    match (is_plaintext(&stream).await?, is_mixed) {
+async fn open(mut stream: BoundedSocket, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Opened> {
+    match (is_plaintext(stream.tcp()).await?, is_mixed) {
         (true, true) => return Ok(Opened::plain(Box::new(stream))),
         (true, false) => {
             handshake::refuse(&mut stream, "the peer requires TLS, which this node does not use")

@@ -6,12 +6,15 @@
 //!
 //! The record of a put is looked for in this order:
 //! 1. in the key's next change, if that is in the window;
-//! 2. in the `KV` tree, if the put is the key's last change;
+//! 2. along the first links of the key's version chain, which starts in the `KV` tree and has one link for each write since the put;
 //! 3. in the key's next change, within [`LOOK_AHEAD_CHANGES`] after the window;
-//! 4. along the key's version chain (`historical_read`), which has one link for each write since the put.
+//! 4. along the whole chain.
 //!
 //! Step 3 serves hot keys, whose chain is long and whose next change is near. A key that reaches step 4 was not written
 //! again within the look-ahead distance, so its chain is short unless it became hot later.
+//!
+//! A caller that takes only a few changes, because they are large, says so with [`Changes::expecting`]. It would otherwise pay for a
+//! whole window each time.
 //!
 //! A caller can pass a key filter to each call of [`Changes::next_wanted`]. Of the changes that the filter rejects,
 //! only the heads are read, and at most [`SCAN_CHANGES`] of them per call.
@@ -20,6 +23,7 @@
 //! range's keys instead. When a member fails, many idle watches resume from old revisions, and each would otherwise
 //! read all history after its revision.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
 
@@ -41,6 +45,9 @@ const WINDOW_CHANGES: usize = 256;
 /// The number of changes after the window that are searched for a key's next change. This takes about 0.5 ms, roughly
 /// the cost of walking the chains of keys that recur at this distance.
 const LOOK_AHEAD_CHANGES: usize = 4_096;
+
+/// The links of version chains that the keys of a window may follow together before the look-ahead, which costs more.
+const SHORT_CHAIN_LINKS: usize = 64;
 
 /// Maximum unwanted changes that one step skips: about 0.3 ms of work.
 const SCAN_CHANGES: usize = 4_096;
@@ -65,6 +72,8 @@ pub struct Changes {
     state: KvSnapshot,
     entries: Range<Snapshot>,
     window: VecDeque<PendingChange>,
+    /// The size of the next window.
+    window_changes: usize,
     /// The id after the last change whose head was read.
     scan_position: ChangeId,
     is_exhausted: bool,
@@ -130,6 +139,7 @@ impl KvSnapshot {
             state,
             entries,
             window,
+            window_changes: WINDOW_CHANGES,
             scan_position: from,
             is_exhausted,
             with_previous,
@@ -230,6 +240,11 @@ impl Iterator for Changes {
 }
 
 impl Changes {
+    /// Prepares only `count` changes at first. Each further window is twice as large.
+    pub fn expecting(self, count: usize) -> Changes {
+        Changes { window_changes: count.clamp(1, WINDOW_CHANGES), ..self }
+    }
+
     /// Advances to the next change of a `wanted` key. The filter must give the same result for a key in every step.
     pub fn next_wanted(
         &mut self,
@@ -289,7 +304,8 @@ impl Changes {
     fn fill(&mut self, wanted: impl Fn(&[u8]) -> bool) -> Result<(), StorageError> {
         let (window, mut unresolved, mut remaining) =
             (&mut self.window, Unresolved::new(), SCAN_CHANGES);
-        let scan_position = &mut self.scan_position;
+        let (scan_position, window_changes) = (&mut self.scan_position, self.window_changes);
+        self.window_changes = WINDOW_CHANGES.min(2 * window_changes);
         let visit = |entry: EntryRef<'_>| {
             let (id, found) = match read_change(&entry, &wanted) {
                 Ok(change) => change,
@@ -310,7 +326,7 @@ impl Changes {
                 unresolved.insert(key.clone(), window.len());
             }
             window.push_back(PendingChange { id, kind, key, location: None });
-            match window.len() < WINDOW_CHANGES {
+            match window.len() < window_changes {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(Ok(())),
             }
@@ -319,22 +335,10 @@ impl Changes {
             Some(filled) => filled?,
             None => self.is_exhausted = true,
         }
-        self.locate_current_records(&mut unresolved)?;
+        let max_links = SHORT_CHAIN_LINKS / unresolved.len().max(1);
+        self.walk_chains(&mut unresolved, max_links)?;
         self.look_ahead(&mut unresolved)?;
-        self.walk_chains(unresolved)
-    }
-
-    fn locate_current_records(&mut self, unresolved: &mut Unresolved) -> Result<(), StorageError> {
-        for (key, index) in std::mem::take(unresolved) {
-            let pending = &mut self.window[index];
-            let current = self.state.get_head(&key)?;
-            if current.is_some_and(|stored| ChangeId::of(&stored) == pending.id) {
-                pending.location = Some(RecordLocation::Current);
-            } else {
-                unresolved.insert(key, index);
-            }
-        }
-        Ok(())
+        self.walk_chains(&mut unresolved, usize::MAX)
     }
 
     fn look_ahead(&mut self, unresolved: &mut Unresolved) -> Result<(), StorageError> {
@@ -361,18 +365,30 @@ impl Changes {
         self.state.snapshot.range(CHANGES, bounds).visit(visit)?.unwrap_or(Ok(()))
     }
 
-    fn walk_chains(&mut self, unresolved: Unresolved) -> Result<(), StorageError> {
-        for (key, index) in unresolved {
+    /// Locates the records that are at most `max_links` from the start of their chains.
+    fn walk_chains(
+        &mut self,
+        unresolved: &mut Unresolved,
+        max_links: usize,
+    ) -> Result<(), StorageError> {
+        let missing = || bad_value(BadBytes("the record that a put wrote is missing"));
+        for (key, index) in std::mem::take(unresolved) {
             let pending = &mut self.window[index];
-            let found = match self.state.get_head(&key)? {
-                Some(current) => self.state.walk_back(&key, current, pending.id.next())?,
-                None => None,
-            };
-            let is_this_version = |stored: &StoredRecord| ChangeId::of(stored) == pending.id;
-            let Some((location, _)) = found.filter(|(_, stored)| is_this_version(stored)) else {
-                return Err(bad_value(BadBytes("the record that a put wrote is missing")));
-            };
-            pending.location = Some(location);
+            let mut stored = self.state.get_head(&key)?.ok_or_else(missing)?;
+            let mut location = RecordLocation::Current;
+            for _ in 0..max_links {
+                let id = ChangeId::of(&stored);
+                if id <= pending.id {
+                    break;
+                }
+                location = RecordLocation::ReplacedBy(id);
+                stored = self.state.read_change_head(&key, id)?.1.ok_or_else(missing)?;
+            }
+            match ChangeId::of(&stored).cmp(&pending.id) {
+                Ordering::Equal => pending.location = Some(location),
+                Ordering::Greater => _ = unresolved.insert(key, index),
+                Ordering::Less => return Err(missing()),
+            }
         }
         Ok(())
     }

@@ -218,6 +218,17 @@ def test_memory_has_a_default_only_if_the_values_name_none(chart: str, key: str)
     assert memory("--set=config.storage.cache_bytes=4GiB") == ["256Mi", None]
 
 
+def test_node_without_a_limit_plans_for_its_request() -> None:
+    def request(*flags: str) -> list[str]:
+        [node] = one(render(SINGLE, *flags), "StatefulSet")["spec"]["template"]["spec"]["containers"]
+        sources = [it["valueFrom"] for it in node["env"] if it["name"] == "CONURE_MEMORY_REQUEST_BYTES"]
+        return [it["resourceFieldRef"]["resource"] for it in sources]
+
+    assert request() == request("--set=resources.limits.memory=1Gi") == []
+    assert request("--set=resources.requests.memory=1Gi") == ["requests.memory"]
+    assert request("--set=config.limits.max_value_bytes=1MiB") == ["requests.memory"]
+
+
 def test_scaling_up_restarts_no_pod() -> None:
     few, many = (one(render(HA, f"--set=voters.replicas={count}"), "StatefulSet") for count in [3, 7])
     assert (few["spec"]["replicas"], many["spec"]["replicas"]) == (3, 7)

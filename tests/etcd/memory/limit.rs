@@ -1,5 +1,6 @@
 //! Nodes under a memory limit, and the record of how much they have used.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -36,7 +37,14 @@ fn limit_bytes() -> u64 {
 pub struct Limit {
     _directory: TempDir,
     program: PathBuf,
-    peaks: Vec<(String, u32, Arc<AtomicU64>)>,
+    peaks: Vec<(String, u32, Arc<Peak>)>,
+}
+
+/// The most memory that a process has had.
+#[derive(Default)]
+struct Peak {
+    total_bytes: AtomicU64,
+    socket_bytes: AtomicU64,
 }
 
 impl Limit {
@@ -69,14 +77,22 @@ impl Limit {
         &self.program
     }
 
-    /// Samples the memory that a process has allocated, until it ends.
+    /// Samples the memory that a process has allocated, and that of its sockets, until it ends.
     pub fn observe(&mut self, name: String, pid: u32) {
-        let peak = Arc::new(AtomicU64::new(0));
+        let peak = Arc::new(Peak::default());
         self.peaks.retain(|(other, ..)| *other != name);
         self.peaks.push((name, pid, peak.clone()));
+        let (peak, mut next_listing) = (Arc::downgrade(&peak), Instant::now());
         thread::spawn(move || {
-            while let Some(bytes) = allocated_bytes(pid).filter(|_| Arc::strong_count(&peak) > 1) {
-                peak.fetch_max(bytes, Ordering::Relaxed);
+            while let Some((peak, mut bytes)) = peak.upgrade().zip(allocated_bytes(pid)) {
+                // Listing all sockets of the machine takes a while, so it gets a bounded share of the time.
+                if let Some(started) = Some(Instant::now()).filter(|now| *now >= next_listing) {
+                    let sockets = socket_bytes(pid);
+                    peak.socket_bytes.fetch_max(sockets, Ordering::Relaxed);
+                    bytes += sockets;
+                    next_listing = started + started.elapsed() * size(15, 8);
+                }
+                peak.total_bytes.fetch_max(bytes, Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(5));
             }
         });
@@ -88,16 +104,37 @@ impl Limit {
 
     /// Asserts that all processes are running, and have never exceeded the limit.
     pub fn assert_kept(&self) {
-        let peaks =
-            self.peaks.iter().map(|(name, pid, peak)| (name, *pid, peak.load(Ordering::Relaxed)));
-        for (name, _, peak_bytes) in peaks.clone() {
-            println!("{name} has allocated up to {} MiB", peak_bytes >> 20);
+        for (name, _, peak) in &self.peaks {
+            let [total, sockets] = [&peak.total_bytes, &peak.socket_bytes].map(mib);
+            println!("{name} has had up to {total} MiB, and up to {sockets} MiB in sockets");
         }
-        for (name, pid, peak_bytes) in peaks {
-            assert!(allocated_bytes(pid).is_some(), "{name} was killed");
-            assert!(peak_bytes < limit_bytes(), "{name} has exceeded the limit");
+        for (name, pid, peak) in &self.peaks {
+            assert!(allocated_bytes(*pid).is_some(), "{name} was killed");
+            assert!(mib(&peak.total_bytes) < limit_bytes() >> 20, "{name} has exceeded the limit");
         }
     }
+}
+
+fn mib(bytes: &AtomicU64) -> u64 {
+    bytes.load(Ordering::Relaxed) >> 20
+}
+
+/// Returns the memory in the TCP buffers of a process, which cgroup v2 charges to its limit.
+fn socket_bytes(pid: u32) -> u64 {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let inode =
+        |target: PathBuf| Some(target.to_str()?.strip_circumfix("socket:[", "]")?.to_owned());
+    let own: HashSet<String> =
+        descriptors.filter_map(|entry| inode(fs::read_link(entry.path()).ok()?)).collect();
+    let listing = Command::new("ss").arg("-tmneHO").output().expect("iproute2 is installed").stdout;
+    // A line has `ino:7 … skmem:(r0,rb131072,t0,tb87040,f0,w0,…)`: received, reserved and queued bytes among the limits.
+    let used_bytes = |line: &str| {
+        own.get(line.split_once(" ino:")?.1.split(' ').next()?)?;
+        let fields = line.split_once("skmem:(")?.1.split(',');
+        let used = fields.filter_map(|it| it.strip_prefix(['r', 'f', 'w'])?.parse::<u64>().ok());
+        Some(used.sum::<u64>())
+    };
+    String::from_utf8_lossy(&listing).lines().filter_map(used_bytes).sum()
 }
 
 /// Returns `None` if the process has ended.
@@ -183,5 +220,20 @@ impl LimitedCluster {
 
     pub fn assert_within_limit(&self) {
         self.limit.assert_kept();
+    }
+
+    /// Returns the most memory that the sockets of any node have had.
+    pub fn peak_socket_mib(&self) -> u64 {
+        self.limit.peaks.iter().map(|(.., peak)| mib(&peak.socket_bytes)).max().unwrap()
+    }
+
+    /// Changes the limit of the first node's cgroup. Returns false if it has none.
+    pub fn set_limit(&self, limit_bytes: usize) -> bool {
+        let Some(parent) = cgroup() else { return false };
+        let group = Path::new(&parent).join(self.limit.peaks[0].1.to_string());
+        let mut files =
+            ["memory.max", "memory.limit_in_bytes"].map(|it| group.join(it)).into_iter();
+        fs::write(files.find(|file| file.exists()).unwrap(), limit_bytes.to_string()).unwrap();
+        true
     }
 }

@@ -20,6 +20,8 @@ from ._clock import now
 from ._threads import submit
 
 _SLOW_LOOKUP = 0.25
+# With `myhostname` in nsswitch.conf, an outage of the name servers looks like a name that does not exist.
+_MISSING_NAME_PERIOD = 300
 _MAX_NAMES = 4096
 _CONNECT_ERRORS = (httpcore.ConnectError, httpcore.ConnectTimeout)
 
@@ -32,6 +34,7 @@ class _Name:
         self.error = f"{host} has no address"
         self._is_answered = self._was_slow = False
         self._lookup: futures.Future[None] | None = None
+        self._missing_since: float | None = None
 
     def refresh(self) -> tuple[futures.Future[None], float | None]:
         """Returns the lookup in progress, and the time to wait for it."""
@@ -48,11 +51,15 @@ class _Name:
         try:
             found = [str(it[4][0]) for it in socket.getaddrinfo(self.host, None, type=socket.SOCK_STREAM)]
             self.addresses = sorted(dict.fromkeys(found), key=lambda it: it not in preferred)
+            self._missing_since = None
         except (OSError, UnicodeError) as error:
             self.error = str(error)
-            # Any other failure keeps the last addresses.
+            # Any other failure keeps the last addresses for good.
             if getattr(error, "errno", None) == socket.EAI_NONAME:
-                self.addresses = []
+                if self._missing_since is None:
+                    self._missing_since = started
+                if started - self._missing_since >= _MISSING_NAME_PERIOD:
+                    self.addresses = []
         self._is_answered, self._was_slow = True, now() - started >= _SLOW_LOOKUP
 
 

@@ -66,7 +66,7 @@ fn effect_of(key: &str) -> Option<Effect> {
         "cluster_secret" | "cluster_secret_file" => Applies,
         "former_cluster_secret" | "former_cluster_secret_file" => Applies,
         "encryption_key_file" | "encryption_key_command" | "workers" | "quota_bytes" => Applies,
-        "memory_bytes" => Applies,
+        "memory_bytes" | "memory_request_bytes" => Applies,
         "log_level" | "log_format" | "log_slow_request" | "audit" => Applies,
         "barrier_timeout" | "timeouts.write" | "timeouts.request" | "timeouts.shutdown" => Applies,
         "timeouts.drain" => Applies,

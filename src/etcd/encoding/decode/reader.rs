@@ -126,8 +126,12 @@ impl Reader {
     async fn read_chunk(&mut self) -> Result<(), Status> {
         // Drop the old chunk before waiting: even an empty slice keeps the connection's read buffer alive.
         self.chunk = Bytes::new();
+        let (len_bytes, Decoder { arriving, buffer, .. }) =
+            (self.decoder.message_bytes(), &mut self.decoder);
+        let next = arriving.receive(buffer, len_bytes, self.body.next()).await;
+        let next = next.map_err(error::from_refusal)?;
         self.is_finished = true;
-        if let Some(chunk) = self.body.next().await? {
+        if let Some(chunk) = next? {
             (self.chunk, self.is_finished) = (chunk, false);
         }
         Ok(())

@@ -143,7 +143,7 @@ impl Model {
             expected.filter(|it| wanted(it.key.as_bytes())).cloned().collect();
         let (mut found, mut at) = (Vec::new(), ChangeId { revision: from.max(1), ordinal: 0 });
         for steps in (1..4).cycle() {
-            let mut iter = state.changes_from(at, true).unwrap();
+            let mut iter = state.changes_from(at, true).unwrap().expecting(1);
             let results: Vec<ChangeStep> =
                 (0..steps).map(|_| iter.next_wanted(wanted).unwrap()).collect();
             let is_finished = results.iter().any(|step| matches!(step, ChangeStep::End));
