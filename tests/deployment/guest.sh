@@ -12,7 +12,7 @@ set -euo pipefail
 
 cd "$(dirname "$0")/../.."
 readonly KERNEL=${XDG_CACHE_HOME:-$HOME/.cache}/conuredb/guest
-readonly MODULES=(virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk failover net_failover virtio_net)
+readonly MODULES=(virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk failover net_failover virtio_net)
 
 skip() {
     printf '%s\n' "$*" >&2
@@ -41,7 +41,7 @@ download_kernel() {
 # The node and its libraries are on the disk, so that their pages count in its cgroup as they do in a container.
 build_images() {
     local initial=$WORK/initial disk=$WORK/disk index=10 module library
-    mkdir -p "$initial"/{bin,modules} "$disk"
+    mkdir -p "$initial"/{bin,modules} "$disk/lib64"
     cp "$(command -v busybox)" "$initial/bin/"
     cp tests/deployment/guest/init.sh "$initial/init"
     for module in "${MODULES[@]}"; do
@@ -51,7 +51,7 @@ build_images() {
     (cd "$initial" && find . | cpio --quiet --create --format newc) >"$WORK/initial.cpio"
     cp "$1/conure-db" "$disk/"
     for library in $(ldd "$1/conure-db" | grep --only-matching '/[^ ]*'); do
-        cp --parents --dereference "$library" "$disk"
+        cp --dereference "$library" "$disk/lib64/"
     done
     mkfs.ext4 -q -d "$disk" "$WORK/disk.img" 4G >/dev/null
 }
@@ -74,7 +74,10 @@ qemu-system-x86_64 -cpu max -m 1024 -smp 2 -nodefaults -display none -no-reboot 
     -kernel "$KERNEL"/boot/vmlinuz-* -initrd "$WORK/initial.cpio" -append 'console=ttyS0 quiet panic=-1' \
     -drive "file=$WORK/disk.img,format=raw,if=virtio,cache=unsafe" \
     -netdev tap,id=link,ifname=guest,script=no,downscript=no -device virtio-net-pci,netdev=link,romfile= &
-python3 tests/deployment/guest/load.py 192.0.2.2 || {
+python3 tests/deployment/guest/load.py 192.0.2.2 &
+load=$! ended=''
+# The guest ends first only if its node has exited.
+if ! wait -n -p ended || [[ $ended != "$load" ]]; then
     tail -n 40 "$WORK/console"
     exit 1
-}
+fi

@@ -31,9 +31,10 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::{Change, ChangeId, ChangeStep, KvReader, KvSnapshot};
 use crate::types::Revision;
 
-/// Events, and bytes of events, that a feed reads from history at a time. They are not shared with other watchers.
+/// Events, and bytes of events, that a feed reads from history at a time. They are not shared with other watchers. The encoding of a
+/// chunk stays below 64 KiB if it can, because a small node gives each larger allocation a mapping of its own.
 const CHUNK_EVENTS: usize = 256;
-const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 60 * 1024;
 
 /// A feed that is at most this many revisions behind requests attachment. Newer events wait in its mailbox while it
 /// catches up.
@@ -195,9 +196,9 @@ impl WatcherFeed {
         let changes = changes.map_err(|error| history_error(error, state.revision()))?;
         let mut changes = changes.expecting(self.expected_changes);
         let wanted = |key: &[u8]| range.contains(key);
-        let (mut events, mut len_bytes) = (Vec::new(), 0);
+        let (mut events, mut len_bytes, mut is_full) = (Vec::new(), 0, false);
         while events.len() < CHUNK_EVENTS
-            && len_bytes < CHUNK_BYTES
+            && !is_full
             && let ChangeStep::Change(change) =
                 changes.next_wanted(wanted).map_err(storage_error)?
         {
@@ -206,11 +207,12 @@ impl WatcherFeed {
                 [record, previous].map(|it| it.map(|it| clock_offset.record(it)));
             let event = Event::new(revision, kind, key, record, previous);
             len_bytes += event.len_bytes();
+            // The next event is probably of the same size.
+            is_full = len_bytes + event.len_bytes() > CHUNK_BYTES;
             events.push(Arc::new(event));
         }
         // One more tells whether the last revision is complete.
-        self.expected_changes =
-            if len_bytes < CHUNK_BYTES { CHUNK_EVENTS } else { events.len() + 1 };
+        self.expected_changes = if is_full { events.len() + 1 } else { CHUNK_EVENTS };
         let through = changes.through(wanted).map_err(storage_error)?;
         self.next_change = changes.at();
         self.may_be_narrow = changes.has_scanned_all();

@@ -4,7 +4,7 @@
 //! start small, and are locked. One that limits the rate of its connection doubles, as far as a shared [`Pool`] allows:
 //!
 //! * the receive buffer, when a quarter of it is read within two round trips;
-//! * the send buffer, when it is full, and most of its data is in flight.
+//! * the send buffer, when it is full, and a third of its data is in flight.
 //!
 //! Nearby clients are fast even with small buffers, so they leave half of the pool to distant ones. While the pool is short, a
 //! connection that rests returns what it took. The exception is the receive buffer of a nearby client. TCP cannot withdraw a window
@@ -163,7 +163,7 @@ impl Buffers {
     fn note_blocked_write(&mut self, kernel: &SocketBuffers) -> io::Result<()> {
         let (round_trip, unsent_bytes) = kernel.round_trip_and_unsent_bytes()?;
         let (len_bytes, (_, used_bytes)) = (self.send.len_bytes(), kernel.used_bytes()?);
-        let is_limiting = used_bytes >= len_bytes && unsent_bytes <= used_bytes / 2;
+        let is_limiting = used_bytes >= len_bytes && unsent_bytes <= used_bytes / 3 * 2;
         let is_locked = 2 * used_bytes <= MAX_LOCKED_SEND_BYTES;
         let larger_bytes = if is_locked { 2 * used_bytes } else { TUNED_SEND_BYTES };
         if is_limiting && self.send.try_grow(larger_bytes, round_trip) {

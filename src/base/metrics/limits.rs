@@ -20,7 +20,7 @@ const BLOCKING_PERIOD: Duration = Duration::from_mins(1);
 const REPORT_PERIOD: Duration = Duration::from_mins(10);
 
 /// The wait for memory from which a request counts as starved.
-const STARVATION_TIME: Duration = Duration::from_secs(5);
+const STARVATION_TIME: Duration = Duration::from_secs(3);
 
 /// Declares the limits, each with its metric label, a description that names its setting, and a remedy.
 macro_rules! limits {
@@ -58,7 +58,7 @@ limits! {
         "Those that were idle longest are closed for new clients. Use smaller connection pools, or give the node more memory."),
     LoweredMemory("lowered_memory", "the memory of the process, which was lowered after the node had divided it",
         "The kernel may kill the node under load. Restart the node, so that it plans for the new limit."),
-    MemoryWait("memory_wait", "the time for which requests wait for memory (5 s)",
+    MemoryWait("memory_wait", "the time for which requests wait for memory",
         "Large requests are starved. Find the heaviest client with `conuresh top --by client`, or give the node more memory."),
     SlowClients("slow_clients", "memory for the requests and responses of slow clients",
         "The slow ones fail while others wait. Give the node more memory, or send fewer large values over slow links at once."),

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conure_base::config::{Config, HostPort};
+use conure_base::memory::MemoryPlan;
+use conure_base::platform::SocketBuffers;
 use conuredb::etcd::{Etcd, EtcdOptions, Policy, PortPolicy, Server};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::protected_mode::Exposure;
@@ -48,6 +50,13 @@ pub struct EtcdApi {
 }
 
 impl Listeners {
+    /// Bounds the sockets of the clients that connect before the servers have started.
+    pub fn bound_buffers(&self, plan: &MemoryPlan) -> io::Result<()> {
+        let etcd = self.etcd.iter().flat_map(|(sockets, _)| sockets).map(|(socket, _)| socket);
+        let mut all = self.http.iter().map(|socket| &socket.listener).chain(etcd);
+        all.try_for_each(|socket| SocketBuffers::of(socket).prepare_listener(plan.socket_bytes()))
+    }
+
     /// Returns copies of all client sockets, for the time before the node starts.
     pub fn for_probes(&self) -> io::Result<Vec<Socket>> {
         let etcd = self.etcd.iter().flat_map(|(sockets, api)| {

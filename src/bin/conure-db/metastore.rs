@@ -20,7 +20,6 @@ use conure_base::config::{Cli, Config};
 use conure_base::memory::{Demand, MemoryPlan};
 use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::os::flags::with_two_dashes;
-use conuredb::os::process;
 
 use crate::from_etcd::holds_node;
 use crate::{foreign_files, serve};
@@ -173,18 +172,19 @@ fn check_other_engine(args: &Args, cli: &Cli) -> Result<(), String> {
     Ok(())
 }
 
-const MEMORY_VARIABLE: &str = "CONURE_MEMORY_BYTES";
-
 /// Returns the cache size: up to half of the memory, so that the whole state is likely to fit. Unused cache takes no memory.
 fn cache_bytes(set: &[(String, String)]) -> usize {
-    // Only this setting is read here. The node reports it if it is invalid.
-    let set = set.iter().filter(|(key, _)| key == "memory_bytes").cloned().collect();
-    let variable = std::env::var(MEMORY_VARIABLE).map(|text| (MEMORY_VARIABLE.to_owned(), text));
-    let config = Config::from_layers(None, variable, &Cli { set, ..Cli::default() });
-    let configured = config.ok().map(|it| it.memory_bytes).filter(|bytes| *bytes > 0);
-    let (total_bytes, mut demand) = (configured.or_else(process::memory_bytes), Demand::default());
-    demand.max_cache_bytes = total_bytes.map(|bytes| bytes / 2);
-    MemoryPlan::new(total_bytes, demand).cache_bytes()
+    // Only these settings are read here. The node reports them if they are invalid.
+    let keys = ["memory_bytes", "memory_request_bytes"];
+    let set = set.iter().filter(|(key, _)| keys.contains(&key.as_str())).cloned().collect();
+    let names = keys.map(|key| format!("CONURE_{}", key.to_uppercase()));
+    let variables =
+        names.into_iter().filter_map(|name| Some((name.clone(), std::env::var(name).ok()?)));
+    let config = Config::from_layers(None, variables, &Cli { set, ..Cli::default() });
+    let total_bytes = crate::capacity::memory_plan(&config.unwrap_or_default()).total_bytes();
+    let mut demand = Demand::default();
+    demand.max_cache_bytes = Some(total_bytes / 2);
+    MemoryPlan::new(Some(total_bytes), demand).cache_bytes()
 }
 
 #[cfg(test)]

@@ -108,6 +108,8 @@ impl RunningNode {
     /// Starts a node in the actix system of this thread. The caller must have chosen `config.workers`.
     pub async fn start(config: &Config, mut setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        let plan = capacity::memory_plan(config);
+        setup.listeners.bound_buffers(&plan).map_err(|error| to_message(&error))?;
         let secret_files = SecretFiles::read(config);
         let replicas = setup.eventual.iter().flat_map(|it| &it.replica.seeds);
         let seeds = replicas.filter_map(|it| it.parse().ok()).chain(config.seeds.clone());
@@ -120,8 +122,7 @@ impl RunningNode {
         let disk = setup.disk.clone();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
-        let planned_bytes = capacity::memory_plan(config).total_bytes();
-        actix::spawn(capacity::monitor_limit(planned_bytes, metrics.clone()));
+        actix::spawn(capacity::monitor_limit(plan.total_bytes(), metrics.clone()));
         let consensus = Arbiter::new();
         let seeds = Arc::new(HttpSeeds {
             tls: setup.tls.clone(),

@@ -38,12 +38,22 @@ use crate::metrics::Limit;
 /// The tag of `KeyValue::value`.
 const VALUE_TAG: u32 = 5;
 
+/// The size of a piece while the clients' memory has room. Each piece takes a turn among the connections of a busy worker.
+const LARGE_PIECE_BYTES: usize = 128 << 10;
+
+/// The pieces that a response may have in memory: the buffer, which may grow to two, and one each in the encoder, the channel and
+/// the connection.
+const PIECES: usize = 5;
+
 /// Returns the body of a response. It keeps the `slot` of its call.
 pub(crate) fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>) -> Body {
     trace::record_bytes(outline.len_bytes);
     let (pieces, mut receiver) = mpsc::channel(1);
     let options = &call.frontend().options;
-    let piece_bytes = 2 * call.frontend().gateway.memory.buffer_bytes();
+    let enlargement =
+        call.frontend().admission.clients.try_enlarge_buffer(PIECES * LARGE_PIECE_BYTES);
+    let usual_bytes = 2 * call.frontend().gateway.memory.buffer_bytes();
+    let piece_bytes = if enlargement.is_some() { LARGE_PIECE_BYTES } else { usual_bytes };
     let mut output = Output {
         pieces,
         format,
@@ -63,7 +73,7 @@ pub(crate) fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>
         }
     }));
     let end = async move {
-        let _slot = slot;
+        let _memory = (slot, enlargement);
         let result = sending.await.unwrap_or_else(|_| Err(EtcdError::Stopped.into()));
         match format {
             Format::Grpc => Some(Ok(Frame::trailers(encode::trailers(result.err().as_ref())))),

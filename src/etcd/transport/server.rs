@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use http::Request;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -299,9 +300,9 @@ async fn serve_requests(
                 Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
             let (busy, client) = (client.begin_request(), client.clone());
             async move {
-                let response = response.await;
+                let mut response = response.await;
                 if client.connection.as_ref().is_some_and(ConnectionHandle::should_give_way) {
-                    client.reconnect.notify_one();
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 let keeping_busy = move |error| {
                     let _busy = &busy;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{ResponseMemory, SlowClients, Unsent, WaitingRoom};
+use super::{MAX_UNMONITORED_BYTES, ResponseMemory, SlowClients, Unsent, WaitingRoom};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
 use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, MemoryPlan, Pool};
@@ -130,6 +130,13 @@ impl MemoryHold {
 
     pub(crate) fn held_bytes(&self) -> usize {
         self.charge.iter().chain(&self.aside).map(Charge::len_bytes).sum()
+    }
+
+    /// Returns whether a response of `len_bytes` with this share should become [`Unsent`]. A small one is spared that cost while
+    /// half of the budget is free.
+    pub(crate) fn needs_monitor(&self, len_bytes: usize) -> bool {
+        len_bytes > MAX_UNMONITORED_BYTES
+            || self.charge.is_some() && !self.budget.common.is_half_empty_after(0)
     }
 
     /// Returns a response that keeps this share until it is sent, or until it steps aside.
@@ -249,7 +256,10 @@ impl MemoryHold {
             budget.metrics.limit_reached(Limit::BodyBytes);
         }
         let taking = budget.metrics.waiting_for_memory(budget.common.clone().take(missing_bytes));
-        let more = Box::pin(timeout_at(deadline, taking)).await.map_err(|_| budget.refusal())?;
+        let more = Box::pin(timeout_at(deadline, taking)).await.map_err(|_| {
+            budget.metrics.limit_reached(Limit::MemoryWait);
+            budget.refusal()
+        })?;
         self.add(more);
         Ok(())
     }

@@ -28,7 +28,7 @@ use serde::Serialize;
 use super::body::Unread;
 use super::headers::{REVISION, STALE_MS};
 use crate::frontend::top::StreamLoad;
-use crate::http::admission::{MAX_UNMONITORED_BYTES, MemoryHold, Unsent};
+use crate::http::admission::{MemoryHold, Unsent};
 use crate::types::Revision;
 
 /// The size of the pieces that are copied into a connection's write buffer, which may exceed its size by one piece.
@@ -168,7 +168,7 @@ impl Reply {
     /// Keeps the body's share of the byte budget until the body has been sent.
     pub(crate) fn holding(mut self, hold: MemoryHold) -> Reply {
         match &mut self.body {
-            Content::Bytes(bytes) if bytes.len() > MAX_UNMONITORED_BYTES => {
+            Content::Bytes(bytes) if hold.needs_monitor(bytes.len()) => {
                 self.body = Content::Large(hold.into_unsent(std::mem::take(bytes)));
             }
             _ => self.hold = Some(hold),

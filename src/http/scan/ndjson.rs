@@ -36,9 +36,6 @@ use conure_node::actors::messages::{RequestError, View};
 /// The size at which a chunk accepts no more entries.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A larger chunk is sent in slices. The connection would copy it whole, and keep its enlarged buffer.
-pub(crate) const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
-
 /// The maximum time that a client may take to request the next chunk.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -48,7 +45,7 @@ pub(crate) struct NdjsonStream {
     /// The scan between chunks. `None` while `reading` has it.
     scan: Option<ChunkedScan>,
     reading: Option<ChunkRead>,
-    /// The rest of a chunk with a large value.
+    /// The rest of a chunk that has a large value, or whose memory is scarce.
     unsent: Option<Unsent>,
     has_yielded: bool,
     state: State,
@@ -135,7 +132,7 @@ impl NdjsonStream {
         }
         self.unsent = None;
         Poll::Ready(match ready!(self.poll_lines(context)) {
-            Some(Ok(lines)) if lines.len() > LARGE_CHUNK_BYTES => {
+            Some(Ok(lines)) if self.needs_monitor(&lines) => {
                 self.unsent = Some(self.with_memory(lines.into()));
                 return self.poll(context);
             }
@@ -147,6 +144,13 @@ impl NdjsonStream {
             None => matches!(self.state, State::Failed)
                 .then(|| Err(io::Error::other("range stream aborted"))),
         })
+    }
+
+    /// Returns whether the lines that were just returned must be sent [`NdjsonStream::with_memory`]. The connection would otherwise
+    /// copy them whole.
+    pub(crate) fn needs_monitor(&self, lines: &[u8]) -> bool {
+        let excess_bytes = lines.len().saturating_sub(CHUNK_BYTES);
+        self.scan.as_ref().is_some_and(|scan| scan.hold.needs_monitor(excess_bytes))
     }
 
     /// Attaches the memory of the lines that were just returned to their `encoding`.

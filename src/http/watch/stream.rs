@@ -20,7 +20,7 @@ use super::wire;
 use crate::frontend::access_control::{self, StreamAuth};
 use crate::frontend::{Frontend, trace};
 use crate::http::State;
-use crate::http::scan::ndjson::{LARGE_CHUNK_BYTES, NdjsonStream};
+use crate::http::scan::ndjson::NdjsonStream;
 use crate::metrics::Gauge;
 use crate::types::{KeyRange, Revision};
 use conure_node::actors::messages::{Batch, Feed, RequestError, Watching};
@@ -234,7 +234,7 @@ impl MessageBody for EventStream {
             }
             if let Some(keys) = &mut stream.keys {
                 match ready!(keys.poll_lines(cx)) {
-                    Some(Ok(lines)) if lines.len() > LARGE_CHUNK_BYTES => {
+                    Some(Ok(lines)) if keys.needs_monitor(&lines) => {
                         stream.unsent = Some(keys.with_memory(wire::initial_puts(&lines)));
                     }
                     Some(Ok(lines)) => stream.parts.push_back(wire::initial_puts(&lines)),

@@ -27,6 +27,6 @@ httpd -h /www
 
 ulimit -n 20000
 # Emulation makes everything about twenty times slower.
-CONURE_OPEN=true sh -c 'echo $$ >"$0/cgroup.procs" && exec "$@"' "$group" chroot /disk /conure-db --node-id node1 --data-dir /data \
+LD_LIBRARY_PATH=/lib64 CONURE_OPEN=true sh -c 'echo $$ >"$0/cgroup.procs" && exec "$@"' "$group" chroot /disk /conure-db --node-id node1 --data-dir /data \
     --http-addr 192.0.2.2:8081 --set timeouts.write=60s --set timeouts.request=120s || true
-exec sleep inf
+poweroff -f

@@ -1,6 +1,7 @@
 //! The memory limit that cgroups impose on this process, under cgroup v1 and v2.
 //!
-//! A limit may be set on the process's own cgroup or on any ancestor, such as a systemd slice or a Kubernetes pod.
+//! A limit may be set on the process's own cgroup or on any ancestor, such as a systemd slice. A container with a cgroup namespace of its
+//! own cannot see those of its ancestors.
 
 use std::path::{Component, Path};
 
