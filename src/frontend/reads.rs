@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor, Row};
+pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor, LONG_BATCH_BYTES, Row};
 pub(super) use self::turns::{LongScans, Scan};
 use super::options::Options;
 use super::trace;
@@ -139,11 +139,23 @@ impl Reads {
         input: &I,
         read: fn(&dyn View, &I) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
-        if self.simulated.is_none()
-            && let Some(result) = without_blocking(|| read(&**view, input))
-        {
-            return result;
+        match self.try_cached(|| read(&**view, input)) {
+            Some(result) => result,
+            None => self.run_on_pool(view, input, read).await,
         }
+    }
+
+    /// Returns the result of `read`, unless it needs the disk.
+    fn try_cached<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        self.simulated.is_none().then(|| without_blocking(read))?
+    }
+
+    async fn run_on_pool<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        view: &Arc<dyn View>,
+        input: &I,
+        read: fn(&dyn View, &I) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
         // Boxed, so that the future of a cached read stays small.
         let finished = Box::pin(timeout(self.timeout, self.run_blocking(view, input, read)));
         finished.await.unwrap_or_else(|_| {

@@ -208,8 +208,8 @@ impl Reservation {
 }
 
 impl ResponseMemory for Reservation {
-    fn is_awaited(&self) -> bool {
-        self.share.as_ref().is_some_and(|(_, charge)| charge.pool().has_waiters())
+    fn waiters(&self) -> usize {
+        self.share.as_ref().map_or(0, |(_, charge)| charge.pool().waiters())
     }
 }
 

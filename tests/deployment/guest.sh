@@ -78,6 +78,6 @@ python3 tests/deployment/guest/load.py 192.0.2.2 &
 load=$! ended=''
 # The guest ends first only if its node has exited.
 if ! wait -n -p ended || [[ $ended != "$load" ]]; then
-    tail -n 40 "$WORK/console"
+    tail -n 20 "$WORK/console"
     exit 1
 fi

@@ -67,8 +67,8 @@ impl Pool {
         Arc::new(Pool { limit_bytes, used_bytes, waiting, queue, lender })
     }
 
-    pub fn has_waiters(&self) -> bool {
-        self.waiting.load(SeqCst) > 0
+    pub fn waiters(&self) -> usize {
+        self.waiting.load(SeqCst)
     }
 
     pub fn limit_bytes(&self) -> usize {
@@ -93,7 +93,7 @@ impl Pool {
 
     /// Takes `len_bytes` if they fit and nobody waits.
     pub fn try_take(self: &Arc<Self>, len_bytes: usize) -> Option<Charge> {
-        if self.has_waiters() {
+        if self.waiters() > 0 {
             return None;
         }
         self.take_within(len_bytes, self.limit_bytes)
@@ -196,7 +196,7 @@ impl Charge {
         self.len_bytes = len_bytes;
         for pool in self.pool.with_lender() {
             pool.used_bytes.fetch_sub(released, SeqCst);
-            if pool.has_waiters() {
+            if pool.waiters() > 0 {
                 pool.serve_waiters();
             }
         }

@@ -115,8 +115,8 @@ impl Transfer for Batch<'_> {
         self.reservation.step_aside(slow)
     }
 
-    fn is_awaited(&self) -> bool {
-        self.reservation.is_awaited()
+    fn waiters(&self) -> usize {
+        self.reservation.waiters()
     }
 }
 
@@ -253,7 +253,7 @@ async fn until_in_the_way(pace: &mut Option<Pace>, sent_bytes: usize, call: &Cal
     let (pace, frontend) = (pace.get_or_insert_with(Pace::start), call.frontend());
     let slow = &frontend.admission.clients.slow;
     loop {
-        pace.next_check().await;
+        pace.next_check(|| sent_bytes).await;
         if call.with_reservation(|reservation| {
             pace.judge(&mut Batch { reservation, sent_bytes }, slow)
         }) {

@@ -19,7 +19,7 @@ use super::scan::{self, RangeQuery, SortTarget};
 use crate::etcd::error::{self, from_node_error};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
-use crate::frontend::reads::{BATCH_BYTES, BATCH_KEYS, Cursor};
+use crate::frontend::reads::{BATCH_BYTES, BATCH_KEYS, Cursor, LONG_BATCH_BYTES};
 use crate::types::{Key, Record};
 use conure_node::actors::messages::View;
 
@@ -236,7 +236,8 @@ impl Reader<'_> {
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<KeyValue>, Status> {
         let (Listing { query, view, .. }, reads) = (self.listing, &self.call.frontend().reads);
         if query.is_in_key_order() && self.remaining > 0 {
-            self.call.wait_for_memory(self.listing.batch_bytes()).await;
+            let long_bytes = if self.scans_values() { LONG_BATCH_BYTES - BATCH_BYTES } else { 0 };
+            self.call.wait_for_memory(self.listing.batch_bytes() + long_bytes).await;
         } else if self.round.len() == 0 && self.remaining > 0 {
             self.round = self.next_round(self.remaining).await?.into_iter();
         }
@@ -287,9 +288,10 @@ impl Reader<'_> {
         if !listing.query.is_in_key_order() {
             return self.round.next().ok_or_else(changed);
         }
-        let cursor = self
-            .cursor
-            .get_or_insert_with(|| listing.cursor(with_values, self.remaining, self.call));
+        let cursor = self.cursor.get_or_insert_with(|| {
+            let cursor = listing.cursor(with_values, self.remaining, self.call);
+            if with_values { cursor.with_long_batches() } else { cursor }
+        });
         loop {
             let row = cursor.next().await.ok_or_else(changed)?.map_err(from_node_error)?;
             if listing.query.passes_filters(&row.1) {

@@ -84,12 +84,12 @@ impl ArrivingBody {
             tokio::select! {
                 biased;
                 part = &mut next => return Ok(part),
-                () = pace.next_check() => {}
+                () = pace.next_check(|| upload.progress().0) => {}
             }
             if pace.judge(&mut upload, &slow) {
                 return Err(upload.hold.refusal_of_slow_client());
             }
-            self.is_obstructing = pace.may_fail(&upload);
+            self.is_obstructing = pace.is_obstructing(&upload);
         }
     }
 
@@ -118,7 +118,7 @@ impl Transfer for Upload<'_> {
         has_moved
     }
 
-    fn is_awaited(&self) -> bool {
-        self.hold.is_awaited()
+    fn waiters(&self) -> usize {
+        self.hold.waiters()
     }
 }

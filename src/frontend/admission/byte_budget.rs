@@ -361,8 +361,8 @@ impl MemoryHold {
 }
 
 impl ResponseMemory for MemoryHold {
-    fn is_awaited(&self) -> bool {
-        self.budget.common.has_waiters()
+    fn waiters(&self) -> usize {
+        self.budget.common.waiters()
     }
 }
 

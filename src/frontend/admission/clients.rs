@@ -87,6 +87,7 @@ impl ClientMemory {
         };
         self.pool.take_within(len_bytes, max_bytes).or_else(from_idle_connections).ok_or_else(|| {
             metrics.limit_reached(Limit::ClientMemory);
+            self.slow.reclaim();
             Refusal::Overloaded(format!(
                 "this node has reached its memory limit for connections, streams and watches ({} MiB); use another \
                  member, or give the node more memory",

@@ -15,8 +15,8 @@ pub(crate) const MAX_UNMONITORED_BYTES: usize = 64 << 10;
 
 /// The share of a budget that a response keeps until it is sent.
 pub(crate) trait ResponseMemory: Send + 'static {
-    /// Returns whether others wait for that budget.
-    fn is_awaited(&self) -> bool;
+    /// Returns how many others wait for that budget.
+    fn waiters(&self) -> usize;
 }
 
 /// A response that is handed to its connection in slices.
@@ -26,7 +26,8 @@ pub(crate) struct Unsent {
 }
 
 /// The response was dropped for the sake of other clients.
-#[derive(Debug, thiserror::Error)]
+#[derive(derive_more::Debug, thiserror::Error)]
+#[debug("{self}")]
 #[error("the client reads too slowly, and others need the memory of its response")]
 pub(crate) struct TooSlow;
 
@@ -54,7 +55,7 @@ impl Unsent {
         let (monitored, mut pace) = (Arc::downgrade(&rest), Pace::start());
         let monitor = tokio::spawn(async move {
             loop {
-                pace.next_check().await;
+                pace.next_check(|| monitored.upgrade().map_or(0, |it| it.lock().sent_bytes)).await;
                 let Some(rest) = monitored.upgrade() else { return };
                 let mut rest = rest.lock();
                 if pace.judge(&mut *rest, &slow) {
@@ -110,7 +111,7 @@ impl Transfer for Rest {
         self.memory.is_none()
     }
 
-    fn is_awaited(&self) -> bool {
-        self.memory.as_ref().is_some_and(|memory| memory.is_awaited())
+    fn waiters(&self) -> usize {
+        self.memory.as_ref().map_or(0, |memory| memory.waiters())
     }
 }

@@ -64,8 +64,8 @@ struct BatchMemory {
 }
 
 impl ResponseMemory for BatchMemory {
-    fn is_awaited(&self) -> bool {
-        self.waiters.get() > 0
+    fn waiters(&self) -> usize {
+        self.waiters.get() as usize
     }
 }
 

@@ -41,6 +41,14 @@ def cgroup() -> dict[str, int]:
         return {name: int(count) for name, count in map(str.split, connection.getresponse().read().decode().splitlines())}
 
 
+def reached_limits() -> list[str]:
+    with closing(HTTPConnection(HOST, PORT, timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    prefix = "conuredb_http_rejected_total"
+    return [line.removeprefix(prefix) for line in lines if line.startswith(prefix) and not line.endswith(" 0")]
+
+
 def reused_connections(clients: int, size: int) -> Counter[int | str]:
     """Sends a body on each connection in turn, which enlarges its buffers, and then a put on all of them at once."""
     value = os.urandom(size)
@@ -77,6 +85,7 @@ def check(load: Callable[[int, int], Counter[int | str]], clients: int, size: in
     print(
         f"{load.__name__}, {clients} clients, {size} bytes: {dict(answers)}; "
         f"up to {peaks['anon'] >> 20} MiB allocated and {socket_mib} MiB in sockets; {kills} kills",
+        *reached_limits(),
         flush=True,
     )
     return kills == 0 and socket_mib <= MAX_SOCKET_MIB and answers[200] > 0 and probe("/livez")
