@@ -123,7 +123,7 @@ step_python_lints() {
     python3 -c 'import ensurepip, venv' || skip 'Python cannot create a virtual environment (see .ci/setup)'
     cd tests/deployment/charts || exit
     use_python_environment requirements.txt
-    local sources=(. ../guest ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report ../../../deploy/manual)
+    local sources=(. ../guest ../../cluster/distant_client.py ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report ../../../deploy/manual)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary "${sources[@]}"
@@ -306,6 +306,7 @@ step_partitions() {
     build_release
     tests/cluster/partition.sh
     tests/cluster/silence.sh 3
+    unshare --net python3 tests/cluster/distant_client.py "$RELEASE"
 }
 
 # Runs the memory tests at full size, with each node in a cgroup of its own.

@@ -4,6 +4,7 @@ pub(crate) mod call;
 pub(crate) mod consistency;
 pub(crate) mod endpoint;
 pub(crate) mod gateway;
+pub(crate) mod large_message;
 pub(crate) mod route;
 pub(super) mod slots;
 pub(crate) mod stream;

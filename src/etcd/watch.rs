@@ -52,7 +52,7 @@ pub(crate) async fn watch(
         };
         tokio::select! {
             biased;
-            () = call.until_large_message_is_sent() => {}
+            () = call.large_message.until_sent() => {}
             () = responses.closed() => return Ok(()),
         }
         let response = tokio::select! {

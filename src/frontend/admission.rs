@@ -34,7 +34,7 @@ pub(crate) use self::arriving_body::ArrivingBody;
 use self::byte_budget::ByteBudget;
 pub(crate) use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
-pub(crate) use self::slow_clients::{Pace, SlowClients, Transfer};
+pub(crate) use self::slow_clients::{NoRoom, Pace, SlowClients, Transfer};
 pub(crate) use self::unsent::{MAX_UNMONITORED_BYTES, ResponseMemory, TooSlow, Unsent};
 pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;

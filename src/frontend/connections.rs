@@ -25,6 +25,7 @@ use self::activity::{Activity, Entry};
 pub(crate) use self::activity::{Api, Busy, OpenConnections};
 use self::lobby::Lobby;
 use super::Frontend;
+use super::admission::SlowClients;
 use super::refusal::Refusal;
 use crate::memory::{self, Charge};
 use crate::metrics::{Limit, Metrics};
@@ -35,16 +36,14 @@ const LEFT_TO_OTHER_API: usize = 64;
 /// The interval at which a waiting connection looks for an idle one again, and reports the limit if there is none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The lobby has one place for this many descriptors of the budget, within the bounds below. The binary reserves them.
-const DESCRIPTORS_PER_PLACE: usize = 256;
+/// The lobby has one place for this many descriptors of the budget, within the bounds below. They come from those that are set aside
+/// for peers, of which a cluster uses few.
+const DESCRIPTORS_PER_PLACE: usize = 32;
 const MIN_PLACES: usize = 4;
 const MAX_PLACES: usize = 64;
 
 /// The requests of one connection that may wait in the lobby.
 const MAX_WAITING_REQUESTS: usize = 64;
-
-/// The time that a refused connection has for a request, which may still be a probe.
-const LAST_REQUEST_TIME: Duration = Duration::from_secs(2);
 
 /// The file descriptors that a node's client connections may use.
 pub(crate) struct DescriptorBudget {
@@ -73,6 +72,7 @@ pub(crate) struct ConnectionLimit {
     /// The slots of the connections that are outside that budget.
     exempt: Arc<Semaphore>,
     open: Arc<OpenConnections>,
+    slow: SlowClients,
     lobby: Lobby,
     metrics: Arc<Metrics>,
 }
@@ -124,6 +124,7 @@ impl ConnectionLimit {
             memory: frontend.admission.clients.pool.clone(),
             exempt: Arc::new(Semaphore::new(exempt)),
             open: frontend.admission.clients.connections.clone(),
+            slow: frontend.admission.clients.slow.clone(),
             lobby: Lobby::new(places, frontend.options.timeouts.request),
             metrics: frontend.metrics.clone(),
         })
@@ -192,6 +193,9 @@ impl ConnectionLimit {
         loop {
             let has_closed = self.open.close_idle(&eligible, len_bytes);
             self.metrics.limit_reached(if has_closed { Limit::IdleConnections } else { limit });
+            if !has_closed && limit == Limit::ClientMemory {
+                self.slow.reclaim();
+            }
             if let Ok(result) = timeout(RETRY_INTERVAL, &mut waiting).await {
                 return result;
             }
@@ -211,7 +215,8 @@ impl Admitted {
                     let permit = Box::pin(limit.lobby.wait_for(acquiring)).await;
                     has_permit.inspect(|decision| _ = decision.set(permit.is_some()));
                     let Some(permit) = permit else {
-                        return Box::pin(sleep(LAST_REQUEST_TIME)).await;
+                        let is_busy = || activity.requests() > 0;
+                        return Box::pin(limit.lobby.until_place_is_lost(is_busy)).await;
                     };
                     permit
                 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::admission::{ResponseMemory, STEP_BYTES, SlowClients, UNCOUNTED_BYTES};
+use super::admission::{NoRoom, ResponseMemory, STEP_BYTES, SlowClients, UNCOUNTED_BYTES};
 use crate::memory::{self, Charge, Pool};
 use crate::metrics::{Limit, Metrics};
 
@@ -151,13 +151,13 @@ impl Reservation {
         self.len_bytes
     }
 
-    /// Moves the reservation into the memory of slow clients, unless that is full. Returns whether it is out of the budget.
-    pub(crate) fn step_aside(&mut self, slow: &SlowClients) -> bool {
-        if matches!(self.share, None | Some((Tier::Aside, _))) {
-            return true;
+    /// Moves the reservation into the memory of slow clients, unless it is out of the budget already.
+    pub(crate) fn step_aside(&mut self, slow: &SlowClients) -> Result<(), NoRoom> {
+        if !matches!(self.share, None | Some((Tier::Aside, _))) {
+            let charge = slow.share.try_take(self.len_bytes).ok_or(NoRoom(self.len_bytes))?;
+            self.share = Some((Tier::Aside, charge));
         }
-        let charge = slow.share.try_take(self.len_bytes);
-        charge.map(|charge| self.share = Some((Tier::Aside, charge))).is_some()
+        Ok(())
     }
 
     /// Moves the reservation out, leaving an empty one.

@@ -40,7 +40,7 @@ const MAX_CLOCK_LAG: Duration = Duration::from_millis(500);
 /// An address that no machine has.
 const UNKNOWN_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
-/// For this many permitted connections, the binary reserves the descriptor of one more. The workers' slots take half of those.
+/// The workers have one slot for this many permitted connections. The binary reserves the descriptors for them.
 pub const CONNECTIONS_PER_SLOT: usize = 64;
 
 /// A bound listening socket.
@@ -125,7 +125,7 @@ impl Port {
 pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<Server> {
     let limit = ConnectionLimit::new(Api::Http, &state, state.options.limits.max_connections);
     let (state, workers) = (web::Data::new(state), workers.max(1));
-    let waiting_slots = (limit.capacity() / CONNECTIONS_PER_SLOT / 2 / workers).max(1);
+    let waiting_slots = (limit.capacity() / CONNECTIONS_PER_SLOT / workers).max(1);
     let mut server = Server::build()
         .workers(workers)
         // Each socket needs one more slot for `Connections::shutdown_guard`.

@@ -181,7 +181,10 @@ pub(crate) async fn serve(
             Box::pin(context.clone().scope(refusal)).await
         }
     };
-    body.discard().await;
+    // A connection in the lobby ends with this response, and others wait for its place.
+    if !connection.is_some_and(|it| it.handle().is_in_lobby()) {
+        body.discard().await;
+    }
     let id = HeaderValue::from_str(&context.id).expect("request IDs are visible ASCII");
     let id_headers = [(SERVED_BY, state.served_by.clone()), (REQUEST_ID, id)];
     let stream_kind =

@@ -151,6 +151,7 @@ async fn idle_connections_give_way_to_new_clients() {
 
 #[tokio::test]
 async fn idle_connections_give_their_memory_to_new_watches() {
+    conuredb::os::files::raise();
     let node = start_node("node1", &["--set=memory_bytes=64MiB"]).await;
     // They fill the memory of the clients, so that the last ones replace the first.
     let scan = "GET /kv?prefix=a HTTP/1.1\r\nHost: localhost\r\n\r\n";
@@ -163,6 +164,7 @@ async fn idle_connections_give_their_memory_to_new_watches() {
 
 #[tokio::test]
 async fn probes_are_answered_behind_any_number_of_waiting_clients() {
+    conuredb::os::files::raise();
     let flags = ["--set=limits.max_connections=4", "--set=timeouts.request=5m"];
     let node = start_node("node1", &flags).await;
     let ports = [(node.http_addr(), HTTP_WATCH, 429), (node.etcd_addr().unwrap(), ETCD_WATCH, 503)];
@@ -171,7 +173,10 @@ async fn probes_are_answered_behind_any_number_of_waiting_clients() {
         let mut waiting = join_all([READ; 200].map(|request| send(&address, request))).await;
         assert_eq!(status_of(&mut send(&address, PROBE).await).await, 200);
         assert_eq!(status_of(waiting.last_mut().unwrap()).await, refusal);
-        drop((watches, waiting));
+        // These would each keep a place for seconds.
+        let silent = join_all((0..2_000).map(|_| TcpStream::connect(&address))).await;
+        assert_eq!(status_of(&mut send(&address, PROBE).await).await, 200);
+        drop((watches, waiting, silent));
     }
 }
 

@@ -288,7 +288,12 @@ async fn connections_of_one_api_leave_room_for_the_other() {
     for _ in 0..1_500 {
         idle.push(TcpStream::connect(node.etcd_addr().unwrap()).await.unwrap());
     }
-    until("the limit", async || node.log_lines("reached the limit").pop()).await;
+    until("the limit", async || {
+        node.log_lines("on memory for connections")
+            .pop()
+            .or_else(|| node.log_lines("on idle connections").pop())
+    })
+    .await;
     let probes = unread_requests(node, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", 10).await;
     for probe in probes {
         assert_eq!(count_responses(probe, 1).await, 1);

@@ -1,4 +1,4 @@
-//! Draining: a node that is about to stop, or to be removed, reports that it is not ready, and serves until its clients have left.
+//! Draining: a node that is about to stop, or to be removed, reports that it is not ready, and serves while its clients leave.
 //!
 //! Only a load balancer moves clients away, and it reveals itself by polling `/readyz`. Without one, there is nothing to wait for.
 //!
@@ -81,10 +81,8 @@ impl Drain {
     /// Returns why the node is not ready, if it drains.
     pub fn reason(&self) -> Option<&'static str> {
         self.with_current(|progress| match progress.cause {
-            DrainCause::Removal => {
-                "this node is being removed, and serves until its clients have left"
-            }
-            DrainCause::Shutdown => "this node is stopping, and serves until its clients have left",
+            DrainCause::Removal => "this node is being removed, and serves while its clients leave",
+            DrainCause::Shutdown => "this node is stopping, and serves while its clients leave",
         })
     }
 

@@ -194,6 +194,10 @@ pub struct Cli {
     #[arg(long, value_name = "SIZE")]
     pub memory_bytes: Option<String>,
 
+    /// Memory that the node can count on without a limit, such as a pod's request [default: 0, none]
+    #[arg(long, value_name = "SIZE")]
+    pub memory_request_bytes: Option<String>,
+
     /// Size of the store from which writes that grow it are refused [default: 0, no limit]
     #[arg(long, value_name = "SIZE")]
     pub quota_bytes: Option<String>,
@@ -270,6 +274,7 @@ impl Cli {
             ("log_slow_request", &self.log_slow_request),
             ("workers", &self.workers),
             ("memory_bytes", &self.memory_bytes),
+            ("memory_request_bytes", &self.memory_request_bytes),
             ("quota_bytes", &self.quota_bytes),
             ("backup_to", &self.backup_to),
             ("encryption_key_file", &self.encryption_key_file),

@@ -313,6 +313,11 @@ impl MemoryPlan {
         4 * self.buffer_bytes
     }
 
+    /// Returns the limit on the growth of the sockets of all clients.
+    pub fn socket_growth_bytes(&self) -> usize {
+        usize::try_from(self.bytes(Part::Kernel) / 4 * 3).unwrap_or(usize::MAX)
+    }
+
     /// Returns the limit on the growth of the sockets between nodes. They hold some of the copies of the writes.
     pub fn peer_socket_bytes(&self) -> usize {
         self.fraction(Part::Writes, 2)

@@ -67,6 +67,13 @@ impl Pool {
         Arc::new(Pool { limit_bytes, used_bytes, waiting, queue, lender })
     }
 
+    /// Returns the bytes that the lender of a share must get back before it lends `len_bytes`, or `None` if the share is too full.
+    pub fn shortfall_bytes(&self, len_bytes: usize) -> Option<usize> {
+        let Lender { pool, max_bytes } = self.lender.as_ref()?;
+        (self.used_bytes() + len_bytes <= self.limit_bytes)
+            .then(|| (pool.used_bytes() + len_bytes).saturating_sub(*max_bytes))
+    }
+
     pub fn waiters(&self) -> usize {
         self.waiting.load(SeqCst)
     }

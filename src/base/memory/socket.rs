@@ -4,7 +4,7 @@
 //! start small, and are locked. One that limits the rate of its connection doubles, as far as a shared [`Pool`] allows:
 //!
 //! * the receive buffer, when a quarter of it is read within two round trips;
-//! * the send buffer, when it is full, and a third of its data is in flight.
+//! * the send buffer, when it blocks a write, and a third of its data is in flight.
 //!
 //! Nearby clients are fast even with small buffers, so they leave half of the pool to distant ones. While the pool is short, a
 //! connection that rests returns what it took. The exception is the receive buffer of a nearby client. TCP cannot withdraw a window
@@ -32,8 +32,7 @@ const ROOMY_BYTES: usize = 128 << 10;
 /// The most that one write adds to a smaller send buffer.
 const MAX_SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// The largest send buffer that every system lets a process set. A larger one is left to the kernel, up to its usual maximum.
-const MAX_LOCKED_SEND_BYTES: usize = 256 << 10;
+/// A send buffer that is larger than the system lets a process set is left to the kernel, which tunes it up to this size by default.
 const TUNED_SEND_BYTES: usize = 4 << 20;
 
 /// The largest receive buffer to which a kernel tunes by default.
@@ -120,12 +119,12 @@ impl Buffer {
         self.growth.len_bytes() > 0
     }
 
-    /// Takes the memory for a size of `len_bytes`. No buffer gets more than half of what is open to it.
+    /// Takes the memory for a size of `len_bytes`. A step leaves two thirds of what is free to other buffers.
     fn try_grow(&mut self, len_bytes: usize, round_trip: Duration) -> bool {
-        let divisor = if round_trip < DISTANT_ROUND_TRIP { 2 } else { 1 };
-        let max_bytes = self.growth.pool().limit_bytes() / divisor;
-        len_bytes > self.len_bytes()
-            && len_bytes <= max_bytes / 2
+        let (pool, is_near) = (self.growth.pool(), round_trip < DISTANT_ROUND_TRIP);
+        let max_bytes = pool.limit_bytes() / if is_near { 2 } else { 1 };
+        let max_step_bytes = max_bytes.saturating_sub(pool.used_bytes()) / 3;
+        (1..=max_step_bytes).contains(&len_bytes.saturating_sub(self.len_bytes()))
             && self.growth.grow_within(len_bytes - self.start_bytes, max_bytes)
     }
 
@@ -159,13 +158,16 @@ impl Buffers {
         Ok(())
     }
 
-    /// Enlarges a full send buffer if that lets more data be in flight. The kernel then reports the socket as writable.
+    /// Enlarges a full send buffer if that lets more data be in flight.
     fn note_blocked_write(&mut self, kernel: &SocketBuffers) -> io::Result<()> {
         let (round_trip, unsent_bytes) = kernel.round_trip_and_unsent_bytes()?;
         let (len_bytes, (_, used_bytes)) = (self.send.len_bytes(), kernel.used_bytes()?);
-        let is_limiting = used_bytes >= len_bytes && unsent_bytes <= used_bytes / 3 * 2;
-        let is_locked = 2 * used_bytes <= MAX_LOCKED_SEND_BYTES;
-        let larger_bytes = if is_locked { 2 * used_bytes } else { TUNED_SEND_BYTES };
+        // The kernel reports a socket as writable only while a third of its buffer is free.
+        let is_limiting = 3 * used_bytes >= 2 * len_bytes && 3 * unsent_bytes <= 2 * used_bytes;
+        let max_locked_bytes = SocketBuffers::max_send_buffer_bytes().min(TUNED_SEND_BYTES - 1);
+        let is_locked = len_bytes < max_locked_bytes;
+        let doubled_bytes = max_locked_bytes.min(2 * len_bytes.max(used_bytes));
+        let larger_bytes = if is_locked { doubled_bytes } else { TUNED_SEND_BYTES };
         if is_limiting && self.send.try_grow(larger_bytes, round_trip) {
             kernel.set_send_buffer(larger_bytes)?;
             if !is_locked {

@@ -68,11 +68,19 @@ fn sufficient_bytes(request_bytes: u64, demand: Demand, config: &Config) -> u64 
 /// Reports, for as long as it lasts, that the limit of the process has fallen below what the node has planned for.
 pub async fn monitor_limit(planned_bytes: u64, metrics: Arc<Metrics>) {
     let assumed_bytes = planned_bytes.min(TOTAL_BYTES.unwrap_or(u64::MAX));
+    let mut reported_bytes = None;
     loop {
         sleep(LIMIT_CHECK_INTERVAL).await;
-        if process::memory_bytes().is_some_and(|limit_bytes| limit_bytes < assumed_bytes) {
-            metrics.limit_reached(Limit::LoweredMemory);
+        let Some(limit_bytes) = process::memory_bytes().filter(|it| *it < assumed_bytes) else {
+            continue;
+        };
+        if reported_bytes.replace(limit_bytes) != Some(limit_bytes) {
+            let [limit_mib, assumed_mib] = [limit_bytes, assumed_bytes].map(|bytes| bytes >> 20);
+            log::warn!(
+                "the memory limit has fallen to {limit_mib} MiB, but this node plans for {assumed_mib} MiB"
+            );
         }
+        metrics.limit_reached(Limit::LoweredMemory);
     }
 }
 

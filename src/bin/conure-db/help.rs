@@ -57,6 +57,7 @@ const TOPICS: &[(&str, &[&str])] = &[
             "data_dir",
             "quota_bytes",
             "memory_bytes",
+            "memory_request_bytes",
             "backup_to",
             "eventual",
             "workers",

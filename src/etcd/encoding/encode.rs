@@ -182,7 +182,7 @@ impl<A: Message + Json + 'static> StreamEncoder<A> {
         if let Some(slice) = self.slices.next() {
             return Some(slice);
         }
-        self.call.set_sending_large_message(false);
+        self.call.large_message.set_being_sent(false);
         let response = match self.deferred.take() {
             Some(response) => response,
             None => self.responses.next().await?,
@@ -195,7 +195,7 @@ impl<A: Message + Json + 'static> StreamEncoder<A> {
         if len_bytes <= UNCOUNTED_BYTES {
             return Some(Ok(self.batch(&message, len_bytes)));
         }
-        self.call.set_sending_large_message(len_bytes > MAX_UNMONITORED_BYTES);
+        self.call.large_message.set_being_sent(len_bytes > MAX_UNMONITORED_BYTES);
         match Box::pin(encode_large(message, len_bytes, self.format, true, &self.call)).await {
             Ok(slices) => self.slices = slices,
             Err(status) => return Some(Err(status)),

@@ -29,7 +29,7 @@ use crate::etcd::lease::{self, LeaseKeys};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::slots::Slot;
-use crate::frontend::admission::{Pace, ResponseMemory, SlowClients, Transfer};
+use crate::frontend::admission::{NoRoom, Pace, ResponseMemory, SlowClients, Transfer};
 use crate::frontend::responses::Reservation;
 use crate::frontend::stall_timeout::StallTimeout;
 use crate::frontend::{access_log, trace};
@@ -94,7 +94,7 @@ struct Output {
     piece_bytes: usize,
     max_stall: Duration,
     stall_timeout: StallTimeout,
-    /// The rate at which the client has read since the call last took memory, and the bytes since then.
+    /// The rate at which the client has read since the call last took memory, and the bytes since then, without the overhead of Base64.
     pace: Option<Pace>,
     sent_bytes: usize,
     call: Arc<Call>,
@@ -107,11 +107,16 @@ struct Batch<'a> {
 }
 
 impl Transfer for Batch<'_> {
-    fn progress(&self) -> (usize, usize) {
-        (self.sent_bytes, self.reservation.len_bytes().saturating_sub(self.sent_bytes))
+    fn done_bytes(&self) -> usize {
+        self.sent_bytes
     }
 
-    fn step_aside(&mut self, slow: &SlowClients) -> bool {
+    /// The reservation is only an estimate, and a blocked response always has something left.
+    fn left_bytes(&self) -> usize {
+        self.reservation.len_bytes().saturating_sub(self.sent_bytes).max(1)
+    }
+
+    fn step_aside(&mut self, slow: &SlowClients) -> Result<(), NoRoom> {
         self.reservation.step_aside(slow)
     }
 
@@ -237,7 +242,8 @@ impl Output {
         }
         let piece = Bytes::copy_from_slice(&self.buffer);
         self.buffer.clear();
-        self.sent_bytes += piece.len();
+        self.sent_bytes +=
+            if self.format == Format::Grpc { piece.len() } else { piece.len() / 4 * 3 };
         let is_sent = tokio::select! {
             biased;
             sent = timeout(self.max_stall, self.pieces.send(piece)) => matches!(sent, Ok(Ok(()))),
@@ -254,9 +260,8 @@ async fn until_in_the_way(pace: &mut Option<Pace>, sent_bytes: usize, call: &Cal
     let slow = &frontend.admission.clients.slow;
     loop {
         pace.next_check(|| sent_bytes).await;
-        if call.with_reservation(|reservation| {
-            pace.judge(&mut Batch { reservation, sent_bytes }, slow)
-        }) {
+        let reservation = &mut *call.response_reservation.lock();
+        if pace.judge(&mut Batch { reservation, sent_bytes }, slow) {
             return frontend.metrics.limit_reached(Limit::SlowClients);
         }
     }

@@ -136,7 +136,7 @@ async fn reserve_slot<'a>(
         let slot = responses.reserve().await.ok()?;
         tokio::select! {
             biased;
-            () = call.until_large_message_is_sent() => Some(slot),
+            () = call.large_message.until_sent() => Some(slot),
             () = responses.closed() => None,
         }
     };

@@ -3,8 +3,10 @@
 //! Each is a list of checks. A subpath runs a single check, and `exclude=NAME` skips one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::http_endpoints::has_parameter;
@@ -16,6 +18,9 @@ use crate::types::AlarmKind;
 
 /// The status with which `Health/Watch` reports a service that `Health/Check` does not find.
 const SERVICE_UNKNOWN: i32 = 3;
+
+/// The interval at which `Health/Watch` checks the status.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -89,19 +94,25 @@ pub(crate) fn report_ready(call: &Call) -> Result<(), &'static str> {
     drain.reason().map_or(Ok(()), Err).inspect(|()| drain.note_probe())
 }
 
-/// Serves `grpc.health.v1.Health/Watch`. The status is sent once.
+/// Serves `grpc.health.v1.Health/Watch`. Each change of the status is sent.
 pub(crate) async fn watch_health(
     mut requests: RequestStream<HealthCheckRequest>,
     responses: ResponseSender<HealthCheckResponse>,
     call: Arc<Call>,
 ) -> Result<(), Status> {
     let Some(request) = requests.next().await.transpose()? else { return Ok(()) };
-    let checked = members::health(request, call).await;
-    let status = checked.unwrap_or(HealthCheckResponse { status: SERVICE_UNKNOWN });
-    if responses.send(Ok(status)).await.is_ok() {
-        responses.closed().await;
+    let mut sent = None;
+    loop {
+        let checked = members::health(request.clone(), call.clone()).await;
+        let status = checked.map_or(SERVICE_UNKNOWN, |response| response.status);
+        if sent.replace(status) != Some(status) {
+            // A client that has left is noticed below.
+            let _ = responses.send(Ok(HealthCheckResponse { status })).await;
+        }
+        if timeout(HEALTH_INTERVAL, responses.closed()).await.is_ok() {
+            return Ok(());
+        }
     }
-    Ok(())
 }
 
 impl Check {

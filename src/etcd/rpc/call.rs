@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::consistency::needs_local_apply;
+use super::large_message::LargeMessage;
 use super::route::Client;
 use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
@@ -49,12 +49,10 @@ pub(crate) struct Call {
     /// The timeout that the client specified.
     timeout: Option<Duration>,
     is_large: AtomicBool,
-    /// Whether a stream is in the middle of a large message, and the signal of its end.
-    is_sending_large_message: AtomicBool,
-    large_message_sent: Notify,
+    pub large_message: LargeMessage,
     /// The memory of the decoded request.
     request_hold: Mutex<Option<MemoryHold>>,
-    response_reservation: Mutex<Reservation>,
+    pub response_reservation: Mutex<Reservation>,
     /// The size of the parts of the response that are already built, such as the results of a transaction's earlier
     /// operations.
     finished_bytes: AtomicUsize,
@@ -85,8 +83,7 @@ impl Call {
             max_timeout,
             timeout,
             is_large: AtomicBool::new(false),
-            is_sending_large_message: AtomicBool::new(false),
-            large_message_sent: Notify::new(),
+            large_message: LargeMessage::default(),
             request_hold: Mutex::new(None),
             response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
             finished_bytes: AtomicUsize::new(0),
@@ -177,24 +174,6 @@ impl Call {
         reservation.shrink(finished_bytes);
         reservation.grow_for_long(finished_bytes + len_bytes).await;
         *self.response_reservation.lock() = reservation;
-    }
-
-    /// Runs `visit` on the memory of the response.
-    pub(crate) fn with_reservation<T>(&self, visit: impl FnOnce(&mut Reservation) -> T) -> T {
-        visit(&mut self.response_reservation.lock())
-    }
-
-    pub(crate) fn set_sending_large_message(&self, is_sending: bool) {
-        if self.is_sending_large_message.swap(is_sending, Ordering::AcqRel) {
-            self.large_message_sent.notify_one();
-        }
-    }
-
-    /// Waits until a stream has sent its large message. The next one would keep its memory for as long as a slow client takes.
-    pub(crate) async fn until_large_message_is_sent(&self) {
-        while self.is_sending_large_message.load(Ordering::Acquire) {
-            self.large_message_sent.notified().await;
-        }
     }
 
     /// Adds a result that is read only while the response is sent.

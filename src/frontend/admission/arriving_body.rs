@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::ResponseMemory;
 use super::byte_budget::MemoryHold;
-use super::slow_clients::{Pace, SlowClients, Transfer};
+use super::slow_clients::{NoRoom, Pace, SlowClients, Transfer};
 use crate::frontend::refusal::Refusal;
 
 /// A share of the byte budget that may wait for the rest of its body while it holds a part. If the body arrives slowly, it holds only
@@ -15,8 +15,6 @@ pub(crate) struct ArrivingBody {
     hold: MemoryHold,
     /// The rate at which the body has arrived since it got memory, and what had arrived before.
     pace: Option<(Pace, usize)>,
-    /// Whether it was slow enough to fail at the last check.
-    is_obstructing: bool,
 }
 
 /// A body while it waits for its client.
@@ -30,7 +28,7 @@ struct Upload<'a> {
 impl ArrivingBody {
     /// Creates an empty share of the budget of `hold`.
     pub(crate) fn new(hold: &MemoryHold) -> ArrivingBody {
-        ArrivingBody { hold: hold.new_empty(), pace: None, is_obstructing: false }
+        ArrivingBody { hold: hold.new_empty(), pace: None }
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
@@ -43,7 +41,7 @@ impl ArrivingBody {
     }
 
     /// Waits until the share covers the most that the body can take. `on_wait` runs before a wait, and its result is dropped
-    /// afterwards. A body that is known to be slow does not queue, since it would be in the way as soon as it was served.
+    /// afterwards.
     pub(crate) async fn cover_all<T>(
         &mut self,
         max_bytes: usize,
@@ -52,9 +50,6 @@ impl ArrivingBody {
     ) -> Result<(), Refusal> {
         if self.hold.try_grow(max_bytes) {
             return Ok(());
-        }
-        if self.is_obstructing {
-            return Err(self.hold.refusal_of_slow_client());
         }
         let _waiting = on_wait();
         self.pace = None;
@@ -84,38 +79,37 @@ impl ArrivingBody {
             tokio::select! {
                 biased;
                 part = &mut next => return Ok(part),
-                () = pace.next_check(|| upload.progress().0) => {}
+                () = pace.next_check(|| upload.done_bytes()) => {}
             }
             if pace.judge(&mut upload, &slow) {
                 return Err(upload.hold.refusal_of_slow_client());
             }
-            self.is_obstructing = pace.is_obstructing(&upload);
         }
     }
 
     /// Moves out the share of the complete body, leaving an empty one.
     pub(crate) fn finish(&mut self) -> MemoryHold {
-        (self.pace, self.is_obstructing) = (None, false);
+        self.pace = None;
         self.hold.take()
     }
 }
 
 impl Transfer for Upload<'_> {
-    fn progress(&self) -> (usize, usize) {
-        // A body of unknown length is taken to be half complete.
-        let left_bytes = self.len_bytes.map_or(self.arrived.len(), |it| it - self.arrived.len());
-        (self.arrived.len() - self.earlier_bytes, left_bytes)
+    fn done_bytes(&self) -> usize {
+        self.arrived.len() - self.earlier_bytes
     }
 
-    fn step_aside(&mut self, _: &SlowClients) -> bool {
-        if self.hold.is_aside() {
-            return true;
-        }
-        let has_moved = self.hold.step_aside(self.arrived.len());
-        if has_moved {
+    /// A body of unknown length is taken to be half complete.
+    fn left_bytes(&self) -> usize {
+        self.len_bytes.map_or(self.arrived.len(), |len_bytes| len_bytes - self.arrived.len())
+    }
+
+    fn step_aside(&mut self, _: &SlowClients) -> Result<(), NoRoom> {
+        if !self.hold.is_aside() {
+            self.hold.step_aside(self.arrived.len())?;
             self.arrived.shrink_to_fit();
         }
-        has_moved
+        Ok(())
     }
 
     fn waiters(&self) -> usize {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{MAX_UNMONITORED_BYTES, ResponseMemory, SlowClients, Unsent, WaitingRoom};
+use super::{MAX_UNMONITORED_BYTES, NoRoom, ResponseMemory, SlowClients, Unsent, WaitingRoom};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
 use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, MemoryPlan, Pool};
@@ -34,15 +34,12 @@ pub(crate) const STEP_BYTES: usize = STEP_FACTOR * UNCOUNTED_BYTES;
 /// The ratio of a step to the largest body that is not counted.
 const STEP_FACTOR: usize = 4;
 
-/// The memory of a waiting request besides its socket: what it has read before it began to wait.
-const WAITER_BYTES: usize = 16 * 1024;
-
 pub(super) struct ByteBudget {
     /// The bytes that are open to all clients.
     common: Arc<Pool>,
     reserve_bytes: usize,
     uncounted_bytes: usize,
-    /// The most memory of a waiting request.
+    /// The most memory of a waiting request: what it has read before it began to wait, and what lies in its socket.
     waiter_bytes: usize,
     shares: Mutex<Shares>,
     waiting: WaitingRoom,
@@ -63,7 +60,7 @@ impl ByteBudget {
             common: Pool::new(total_bytes - reserve_bytes),
             reserve_bytes,
             uncounted_bytes: plan.uncounted_body_bytes(),
-            waiter_bytes: WAITER_BYTES + plan.socket_bytes(),
+            waiter_bytes: 2 * plan.buffer_bytes() + plan.socket_bytes(),
             shares: Mutex::default(),
             waiting,
             slow,
@@ -309,15 +306,12 @@ impl MemoryHold {
         self.shrink(0);
         (self.charge, self.aside) = (None, None);
     }
-}
 
-/// The operations of an [`super::ArrivingBody`].
-impl MemoryHold {
     /// Grows the share to cover `len_bytes`: where it is if it has stepped aside, and otherwise within the first half of the budget.
     pub(super) fn try_grow_partly(&mut self, len_bytes: usize) -> bool {
         let Some(missing_bytes) = self.missing_bytes(len_bytes) else { return true };
         if self.is_aside() {
-            return self.step_aside(len_bytes);
+            return self.step_aside(len_bytes).is_ok();
         }
         self.budget.common.is_half_empty_after(missing_bytes) && self.try_grow(len_bytes)
     }
@@ -337,15 +331,16 @@ impl MemoryHold {
     }
 
     /// Replaces the share by one for `len_bytes` among the memory of slow clients. Changes nothing if that is full.
-    pub(super) fn step_aside(&mut self, len_bytes: usize) -> bool {
+    pub(super) fn step_aside(&mut self, len_bytes: usize) -> Result<(), NoRoom> {
         let (share, len_bytes) = (&self.budget.slow.share, self.budget.in_steps(len_bytes.max(1)));
         let mut aside = self.aside.take().unwrap_or_else(|| share.charge(0));
         let has_room = aside.grow_within(len_bytes, share.limit_bytes());
         if has_room {
             self.release();
         }
+        let missing_bytes = len_bytes.saturating_sub(aside.len_bytes());
         self.aside = Some(aside).filter(|aside| aside.len_bytes() > 0);
-        has_room
+        has_room.ok_or(NoRoom(missing_bytes))
     }
 
     pub(super) fn slow_clients(&self) -> &SlowClients {

@@ -4,7 +4,7 @@
 //! instead, a little earlier, so that other clients can still connect. Watches are the first to be refused, so that they cannot
 //! keep a lease from being renewed or a snapshot from being saved. Idle connections are closed before any of that happens.
 //!
-//! Most of the budget is usually free, so it also lends memory: to enlarged buffers, to waiting requests, and to slow transfers.
+//! Most of the budget is usually free, so it also lends memory: to large headers, to waiting requests, and to slow transfers.
 
 use std::sync::Arc;
 
@@ -46,13 +46,15 @@ pub(crate) struct ClientMemory {
 impl ClientMemory {
     pub(crate) fn new(plan: &MemoryPlan) -> ClientMemory {
         let (pool, limit_bytes) = (Pool::new(plan.client_bytes()), plan.client_bytes());
-        let socket_growth = pool.share(limit_bytes / 4, limit_bytes / 4 * 3);
+        // The rest is left to new connections.
+        let (lending_limit, connections) =
+            (limit_bytes / 16 * 15, Arc::<OpenConnections>::default());
         ClientMemory {
             costs: plan.client_costs(),
-            buffers: pool.share(limit_bytes / 2, limit_bytes / 16 * 15),
-            sockets: SocketBudget::new(plan.socket_bytes(), socket_growth),
-            slow: SlowClients::new(&pool),
-            connections: Arc::default(),
+            buffers: pool.share(limit_bytes / 2, lending_limit),
+            sockets: SocketBudget::new(plan.socket_bytes(), Pool::new(plan.socket_growth_bytes())),
+            slow: SlowClients::new(pool.share(limit_bytes / 2, lending_limit), connections.clone()),
+            connections,
             pool,
         }
     }

@@ -1,6 +1,6 @@
 //! Slow transfers, which must not keep a budget from the clients with fast links.
 //!
-//! A transfer is *slow* if it will need more than a second at its rate so far. It then *steps aside*: what it has in memory is counted
+//! A transfer is *slow* if it will need more than a second at its recent rate. It then *steps aside*: what it has in memory is counted
 //! in a share of the clients' memory, and its budget is free again. If that share is full, the transfer keeps its place only as long
 //! as nobody waits for the budget, and otherwise fails. Those that have stepped aside earlier are not affected, so slow clients cannot
 //! keep each other from ever finishing.
@@ -8,6 +8,7 @@
 //! On a node that is short of CPU time, every transfer is slow, and failing one would only give its place to another. So each check
 //! also lets the worker run a few rounds. A transfer that moves in those is waiting for the node, and not for its client.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,16 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::frontend::connections::OpenConnections;
 use crate::memory::Pool;
 use crate::sync::Mutex;
 
 /// The bounds of the interval at which a transfer is judged. The first verdict comes early, because stepping aside does no harm.
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The number of checks over which the rate is measured.
+const RECENT_CHECKS: usize = 6;
 
 /// A transfer waits for its client if it moves less than this in so many rounds of its worker.
 const SAMPLE_BYTES: usize = 32 << 10;
@@ -30,136 +35,150 @@ const SAMPLE_ROUNDS: u32 = 16;
 const SLOW_REST: Duration = Duration::from_secs(1);
 
 /// A transfer may fail if its rest will take longer than this.
-const OBSTRUCTING_REST: Duration = Duration::from_secs(3);
+const OBSTRUCTING_REST: Duration = Duration::from_secs(5);
 
-/// The time that a transfer has before that, in which TCP reaches its rate.
-const GRACE_PERIOD: Duration = Duration::from_millis(750);
+/// The time that a transfer has before that, in which TCP reaches its rate over a long distance.
+const GRACE_PERIOD: Duration = Duration::from_millis(1_500);
 
-/// While slow clients abound, those that wait are probably slow too, and each will use its grace period. They then share this time.
+/// After a transfer has failed with its whole grace period, those that wait are probably slow too, and each would use its own. For the
+/// first time below they therefore share the second.
+const CROWDED_PERIOD: Duration = Duration::from_secs(10);
 const SHARED_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time for which slow transfers give way after a new watch or stream was refused.
+/// The time for which slow transfers give way after a new connection, watch or stream has found no memory.
 const RECLAIM_PERIOD: Duration = Duration::from_millis(500);
 
 /// The memory of the transfers that have stepped aside.
 #[derive(Clone)]
 pub(crate) struct SlowClients {
     pub share: Arc<Pool>,
-    clients: Arc<Pool>,
+    connections: Arc<OpenConnections>,
     reclaimed_at: Arc<Mutex<Option<Instant>>>,
+    crowded_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl SlowClients {
-    /// The share may borrow beyond the requests that wait, so that a flood of those leaves room for a slow client.
-    pub(super) fn new(clients: &Arc<Pool>) -> SlowClients {
-        let limit_bytes = clients.limit_bytes();
-        let share = clients.share(limit_bytes / 2, limit_bytes / 16 * 15);
-        SlowClients { share, clients: clients.clone(), reclaimed_at: Arc::default() }
+    pub(super) fn new(share: Arc<Pool>, connections: Arc<OpenConnections>) -> SlowClients {
+        SlowClients { share, connections, reclaimed_at: Arc::default(), crowded_at: Arc::default() }
     }
 
     /// Reports that the clients need their memory back.
-    pub(super) fn reclaim(&self) {
+    pub(crate) fn reclaim(&self) {
         *self.reclaimed_at.lock() = Some(Instant::now());
     }
 
     fn is_reclaimed(&self) -> bool {
-        self.clients.waiters() > 0
-            || self.reclaimed_at.lock().is_some_and(|at| at.elapsed() < RECLAIM_PERIOD)
+        self.reclaimed_at.lock().is_some_and(|at| at.elapsed() < RECLAIM_PERIOD)
+    }
+
+    /// Closes idle connections if that makes room for `len_bytes`, and returns whether it does.
+    fn make_room(&self, len_bytes: usize) -> bool {
+        let shortfall_bytes = self.share.shortfall_bytes(len_bytes);
+        shortfall_bytes.is_some_and(|bytes| bytes > 0 && self.connections.free_memory(bytes))
     }
 
     fn grace_period(&self, waiters: usize) -> Duration {
-        if self.share.is_half_empty_after(0) {
-            return GRACE_PERIOD;
-        }
-        GRACE_PERIOD.min(SHARED_GRACE_PERIOD / waiters.max(1) as u32)
+        let is_crowded = self.crowded_at.lock().is_some_and(|at| at.elapsed() < CROWDED_PERIOD);
+        if is_crowded { SHARED_GRACE_PERIOD / waiters as u32 } else { GRACE_PERIOD }
     }
 }
 
 /// The holder of the memory of a transfer.
 pub(crate) trait Transfer {
-    /// Returns the bytes that have been transferred, and those that remain.
-    fn progress(&self) -> (usize, usize);
+    fn done_bytes(&self) -> usize;
 
-    /// Moves all its memory into the share of slow clients, unless that is full. Returns whether it is there.
-    fn step_aside(&mut self, slow: &SlowClients) -> bool;
+    fn left_bytes(&self) -> usize;
+
+    /// Moves all its memory into the share of slow clients, unless it is there already.
+    fn step_aside(&mut self, slow: &SlowClients) -> Result<(), NoRoom>;
 
     /// Returns how many others wait for its own budget.
     fn waiters(&self) -> usize;
 }
 
+/// The share of slow clients cannot lend these bytes.
+pub(crate) struct NoRoom(pub usize);
+
 /// The clock of one transfer.
 pub(crate) struct Pace {
     started: Instant,
-    /// The time and the progress at the first check. Until then, the buffers on the way hide the rate of the link.
-    baseline: Option<(Instant, usize)>,
-    check: Pin<Box<Sleep>>,
-    /// The progress at the start of the check that is under way, and its rounds so far.
-    sample: Option<(usize, u32)>,
-    checks: u32,
-    /// The checks at which the transfer was waiting for its client.
-    waiting_checks: u32,
+    timer: Pin<Box<Sleep>>,
+    /// The check that is under way, and the rounds for which it has run.
+    current: Option<Check>,
+    rounds: u32,
+    /// The last checks, oldest first.
+    recent: VecDeque<Check>,
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    at: Instant,
+    done_bytes: usize,
+    /// Whether the transfer was waiting for its client.
+    is_waiting: bool,
 }
 
 impl Pace {
     pub(crate) fn start() -> Pace {
-        Pace {
-            started: Instant::now(),
-            baseline: None,
-            check: Box::pin(sleep(FIRST_INTERVAL)),
-            sample: None,
-            checks: 0,
-            waiting_checks: 0,
-        }
+        let (started, timer) = (Instant::now(), Box::pin(sleep(FIRST_INTERVAL)));
+        Pace { started, timer, current: None, rounds: 0, recent: VecDeque::new() }
     }
 
     /// Waits until the next verdict is due. Cancelling it does not delay that.
     pub(crate) async fn next_check(&mut self, done_bytes: impl Fn() -> usize) {
-        if self.sample.is_none() {
-            self.check.as_mut().await;
+        if self.current.is_none() {
+            self.timer.as_mut().await;
         }
-        let (earlier_bytes, rounds) = self.sample.get_or_insert_with(|| (done_bytes(), 0));
-        while *rounds < SAMPLE_ROUNDS {
-            *rounds += 1;
+        let begin = || Check { at: Instant::now(), done_bytes: done_bytes(), is_waiting: false };
+        let mut check = *self.current.get_or_insert_with(begin);
+        while self.rounds < SAMPLE_ROUNDS {
+            self.rounds += 1;
             yield_now().await;
         }
-        self.waiting_checks += u32::from(done_bytes() < *earlier_bytes + SAMPLE_BYTES);
-        (self.checks, self.sample) = (self.checks + 1, None);
+        check.is_waiting = done_bytes() < check.done_bytes + SAMPLE_BYTES;
+        if self.recent.len() == RECENT_CHECKS {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(check);
+        (self.current, self.rounds) = (None, 0);
         let interval = (self.started.elapsed() / 2).clamp(FIRST_INTERVAL, MAX_INTERVAL);
-        self.check.as_mut().reset(Instant::now() + interval);
+        self.timer.as_mut().reset(Instant::now() + interval);
     }
 
     /// Lets a slow transfer step aside, and returns whether it must fail instead.
-    pub(crate) fn judge(&mut self, transfer: &mut impl Transfer, slow: &SlowClients) -> bool {
-        let is_slow = self.will_exceed(SLOW_REST, transfer);
-        let must_fail = is_slow
-            && if transfer.step_aside(slow) {
-                slow.is_reclaimed() && self.is_obstructing(transfer)
-            } else {
-                let waiters = transfer.waiters();
-                waiters > 0 && self.may_fail(slow.grace_period(waiters), transfer)
-            };
-        self.baseline.get_or_insert((Instant::now(), transfer.progress().0));
+    pub(crate) fn judge(&self, transfer: &mut impl Transfer, slow: &SlowClients) -> bool {
+        if !self.will_exceed(SLOW_REST, transfer) {
+            return false;
+        }
+        let Err(NoRoom(len_bytes)) = transfer.step_aside(slow) else {
+            return slow.is_reclaimed() && self.may_fail(GRACE_PERIOD, transfer);
+        };
+        let waiters = transfer.waiters();
+        let must_fail = waiters > 0
+            && !slow.make_room(len_bytes)
+            && self.may_fail(slow.grace_period(waiters), transfer);
+        if must_fail && self.started.elapsed() >= GRACE_PERIOD {
+            *slow.crowded_at.lock() = Some(Instant::now());
+        }
         must_fail
     }
 
-    /// Returns whether the transfer is slow enough to fail for the sake of others.
-    pub(super) fn is_obstructing(&self, transfer: &impl Transfer) -> bool {
-        self.may_fail(GRACE_PERIOD, transfer)
-    }
-
     fn may_fail(&self, grace_period: Duration, transfer: &impl Transfer) -> bool {
-        self.baseline.is_some()
+        self.recent.len() > 1
             && self.started.elapsed() >= grace_period
             && self.will_exceed(OBSTRUCTING_REST, transfer)
     }
 
-    /// Returns whether the client will take longer than `limit` for the rest.
+    /// Returns whether the client will take longer than `limit` for the rest. The time before the first check counts only for that
+    /// check, because the buffers on the way hide the rate of the link at first.
     fn will_exceed(&self, limit: Duration, transfer: &impl Transfer) -> bool {
-        let (since, earlier_bytes) = self.baseline.unwrap_or((self.started, 0));
-        let (done_bytes, left_bytes) = transfer.progress();
-        3 * self.waiting_checks > 2 * self.checks
-            && left_bytes as u128 * since.elapsed().as_millis()
-                > (done_bytes - earlier_bytes) as u128 * limit.as_millis()
+        let oldest = self.recent.front().filter(|_| self.recent.len() > 1);
+        let (since, earlier_bytes) = oldest.map_or((self.started, 0), |it| (it.at, it.done_bytes));
+        let moved_bytes = transfer.done_bytes() - earlier_bytes;
+        let waiting_checks = self.recent.iter().filter(|check| check.is_waiting).count();
+        3 * waiting_checks > 2 * self.recent.len()
+            && transfer.left_bytes() as u128 * since.elapsed().as_millis()
+                > moved_bytes as u128 * limit.as_millis()
     }
 }
 
@@ -178,12 +197,16 @@ mod tests {
     }
 
     impl Transfer for Cornered<'_> {
-        fn progress(&self) -> (usize, usize) {
-            (self.done_bytes.get(), 8 * MIB - self.done_bytes.get())
+        fn done_bytes(&self) -> usize {
+            self.done_bytes.get()
         }
 
-        fn step_aside(&mut self, _: &SlowClients) -> bool {
-            false
+        fn left_bytes(&self) -> usize {
+            8 * MIB - self.done_bytes.get()
+        }
+
+        fn step_aside(&mut self, _: &SlowClients) -> Result<(), NoRoom> {
+            Err(NoRoom(8 * MIB))
         }
 
         fn waiters(&self) -> usize {
@@ -191,13 +214,17 @@ mod tests {
         }
     }
 
-    /// Returns whether a transfer fails within 5 s, if it moves these bytes before each check and during it.
-    async fn fails(before_bytes: usize, during_bytes: usize, waiters: usize) -> bool {
-        let (slow, done_bytes) = (SlowClients::new(&Pool::new(MIB)), Cell::new(0));
-        let (mut pace, started) = (Pace::start(), Instant::now());
-        let advance =
-            |len_bytes: usize| done_bytes.set((done_bytes.get() + len_bytes).min(8 * MIB));
-        while started.elapsed() < Duration::from_secs(5) {
+    /// Returns whether a transfer fails within 10 s, if it moves these bytes before each check and during it, up to `max_bytes`.
+    async fn fails(
+        before_bytes: usize,
+        during_bytes: usize,
+        max_bytes: usize,
+        waiters: usize,
+    ) -> bool {
+        let slow = SlowClients::new(Pool::new(MIB).share(MIB, MIB), Arc::default());
+        let (mut pace, started, done_bytes) = (Pace::start(), Instant::now(), Cell::new(0));
+        let advance = |len_bytes: usize| done_bytes.update(|done| max_bytes.min(done + len_bytes));
+        while started.elapsed() < Duration::from_secs(10) {
             advance(before_bytes);
             let sample = || {
                 advance(during_bytes);
@@ -213,9 +240,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_slow_client_that_is_in_the_way_fails() {
-        assert!(fails(80_000, 0, 1).await);
-        assert!(!fails(80_000, 0, 0).await, "nobody waits");
-        assert!(!fails(MIB, 0, 1).await, "it is fast");
-        assert!(!fails(0, 40_000, 1).await, "the node is what is slow");
+        assert!(fails(80_000, 0, 8 * MIB, 1).await);
+        assert!(fails(MIB, 0, 8 * MIB - 100_000, 1).await, "it stalls after a fast start");
+        assert!(!fails(80_000, 0, 8 * MIB, 0).await, "nobody waits");
+        assert!(!fails(MIB, 0, 8 * MIB, 1).await, "it is fast");
+        assert!(!fails(0, 40_000, 8 * MIB, 1).await, "the node is what is slow");
     }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::task::AbortHandle;
 
-use super::slow_clients::{Pace, SlowClients, Transfer};
+use super::slow_clients::{NoRoom, Pace, SlowClients, Transfer};
+use crate::memory;
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 
@@ -95,20 +96,22 @@ impl Drop for Unsent {
 }
 
 impl Transfer for Rest {
-    fn progress(&self) -> (usize, usize) {
-        (self.sent_bytes, self.left_bytes)
+    fn done_bytes(&self) -> usize {
+        self.sent_bytes
+    }
+
+    fn left_bytes(&self) -> usize {
+        self.left_bytes
     }
 
     /// Copies the rest, because its memory may be shared with other clients, and includes what has been sent.
-    fn step_aside(&mut self, slow: &SlowClients) -> bool {
-        if self.memory.is_some()
-            && let Some(charge) = slow.share.try_take(self.left_bytes)
-        {
+    fn step_aside(&mut self, slow: &SlowClients) -> Result<(), NoRoom> {
+        if self.memory.is_some() {
+            let charge = slow.share.try_take(self.left_bytes).ok_or(NoRoom(self.left_bytes))?;
             let copy = self.parts.make_contiguous().concat();
-            self.parts = [crate::memory::keeping(copy.into(), charge)].into();
-            self.memory = None;
+            (self.parts, self.memory) = ([memory::keeping(copy.into(), charge)].into(), None);
         }
-        self.memory.is_none()
+        Ok(())
     }
 
     fn waiters(&self) -> usize {

@@ -6,6 +6,7 @@
 
 use std::mem::DropGuard;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,11 +17,17 @@ use crate::sync::Mutex;
 /// The time for which all places may be taken by clients that wait. A kubelet waits 5 s for a liveness probe in the charts.
 const MAX_STANDSTILL: Duration = Duration::from_secs(1);
 
+/// The time that a refused connection has for a request, which may still be a probe: while others wait for its place, and otherwise.
+const MIN_REQUEST_TIME: Duration = Duration::from_millis(50);
+const MAX_REQUEST_TIME: Duration = Duration::from_secs(2);
+
 /// One in this many places is a seat, whose holder may wait for longer.
 const PLACES_PER_SEAT: usize = 4;
 
 pub(super) struct Lobby {
     places: Arc<Semaphore>,
+    /// The connections that wait for a place.
+    outside: AtomicUsize,
     seats: Semaphore,
     max_wait: Duration,
     /// The number of connections that wait, and since when there has always been one.
@@ -31,6 +38,7 @@ impl Lobby {
     pub(super) fn new(places: usize, max_wait: Duration) -> Lobby {
         Lobby {
             places: Arc::new(Semaphore::new(places)),
+            outside: AtomicUsize::new(0),
             seats: Semaphore::new(places / PLACES_PER_SEAT),
             max_wait,
             waiting: Mutex::new((0, Instant::now())),
@@ -38,7 +46,21 @@ impl Lobby {
     }
 
     pub(super) async fn take_place(&self) -> OwnedSemaphorePermit {
+        self.outside.fetch_add(1, Ordering::Relaxed);
+        let _outside = DropGuard::new(&self.outside, |it| _ = it.fetch_sub(1, Ordering::Relaxed));
         self.places.clone().acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Resolves when a refused connection must leave. A request in progress may finish, unless its client keeps it going.
+    pub(super) async fn until_place_is_lost(&self, is_busy: impl Fn() -> bool) {
+        let refused_at = Instant::now();
+        while refused_at.elapsed() < self.max_wait.max(MAX_REQUEST_TIME) {
+            sleep(MIN_REQUEST_TIME).await;
+            let is_wanted = self.outside.load(Ordering::Relaxed) > 0;
+            if !is_busy() && (is_wanted || refused_at.elapsed() >= MAX_REQUEST_TIME) {
+                return;
+            }
+        }
     }
 
     pub(super) fn has_waiters(&self) -> bool {

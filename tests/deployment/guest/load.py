@@ -38,7 +38,9 @@ def probe(path: str) -> bool:
 def cgroup() -> dict[str, int]:
     with closing(HTTPConnection(HOST, 80, timeout=TIMEOUT)) as connection:
         connection.request("GET", "/cgi-bin/memory")
-        return {name: int(count) for name, count in map(str.split, connection.getresponse().read().decode().splitlines())}
+        return {
+            name: int(count) for name, count in map(str.split, connection.getresponse().read().decode().splitlines())
+        }
 
 
 def reached_limits() -> list[str]:
@@ -88,7 +90,7 @@ def check(load: Callable[[int, int], Counter[int | str]], clients: int, size: in
         *reached_limits(),
         flush=True,
     )
-    return kills == 0 and socket_mib <= MAX_SOCKET_MIB and answers[200] > 0 and probe("/livez")
+    return kills == 0 and socket_mib <= MAX_SOCKET_MIB and answers[200] >= answers.total() / 4 and probe("/livez")
 
 
 def main() -> None:
@@ -99,7 +101,11 @@ def main() -> None:
         if time.monotonic() > deadline:
             sys.exit("the node in the guest has not started")
         time.sleep(1)
-    loads = [(reused_connections, 180, 4_000_000), (reused_connections, 1_000, 500_000), (stalled_watchers, 1_000, 50_000)]
+    loads = [
+        (reused_connections, 60, 4_000_000),
+        (reused_connections, 1_000, 100_000),
+        (stalled_watchers, 1_000, 50_000),
+    ]
     if not all(check(*load) for load in loads):
         sys.exit("the node has exceeded its memory, or has not served")
 

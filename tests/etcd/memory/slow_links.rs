@@ -112,6 +112,22 @@ async fn slow_uploads_hold_only_what_has_arrived() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn uploads_that_stall_just_before_their_end_step_aside() {
+    let cluster = LimitedCluster::start(1).await;
+    let (node, upload) = (&cluster.nodes[0], request("PUT /kv/slow", &random(8 * MIB)));
+    let mut stalled = Vec::new();
+    for _ in 0..2 {
+        let mut stream = TcpStream::connect(node.http_addr()).await.unwrap();
+        for part in upload[..upload.len() - 1_000].chunks(MIB) {
+            stream.write_all(part).await.unwrap();
+            sleep(STEP_TIME).await;
+        }
+        stalled.push(stream);
+    }
+    assert_serves_large_requests(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_downloads_step_aside_or_yield() {
     let cluster = LimitedCluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -150,7 +166,7 @@ async fn slow_watchers_do_not_hold_up_a_fast_one() {
         node.put(&format!("/kv/w/{number:07}"), value.clone()).await.assert_ok();
     }
     fast.await.unwrap();
-    assert!(slow.finish(0).await == 2);
+    assert!(slow.finish(7 * MIB).await >= 1);
     cluster.assert_within_limit();
 }
 

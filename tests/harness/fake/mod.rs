@@ -60,6 +60,8 @@ pub struct Fake {
     pub scanned: Arc<AtomicU64>,
     /// Pauses the node: requests block while this is `false`.
     pub gate: watch::Sender<bool>,
+    /// Pauses only the next request, until the sender is dropped.
+    pub pause_of_next: Mutex<Option<tokio::sync::oneshot::Receiver<()>>>,
     /// The number of requests received.
     pub request_count: watch::Sender<usize>,
     /// The users, roles and tokens.
@@ -141,6 +143,7 @@ impl Fake {
             generation: AtomicU64::default(),
             scanned: Arc::default(),
             gate: watch::channel(true).0,
+            pause_of_next: Mutex::default(),
             request_count: watch::channel(0).0,
             access: watch::Sender::default(),
             node: Mutex::default(),
@@ -238,6 +241,10 @@ impl Fake {
 
     async fn admit(&self) -> Result<(), RequestError> {
         self.request_count.send_modify(|request_count| *request_count += 1);
+        let pause = self.pause_of_next.lock().unwrap().take();
+        if let Some(pause) = pause {
+            let _ = pause.await;
+        }
         self.gate.subscribe().wait_for(|&open| open).await.unwrap();
         self.fault.lock().unwrap().clone().map_or(Ok(()), Err)
     }

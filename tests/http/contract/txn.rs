@@ -7,8 +7,9 @@ use conure_harness::{with_growing_timeout, within};
 use conuredb::http::HttpOptions;
 use conuredb::types::*;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
-use crate::http::contract::server::{Client, Reply, Server};
+use crate::http::contract::server::{Client, Reply, Server, request};
 
 async fn post(server: &Server, body: &Value) -> Reply {
     server.request("POST", "/txn", &[], Some(body.to_string().as_bytes())).await
@@ -273,24 +274,29 @@ async fn retried_txn_is_applied_once() {
 async fn server_with_small_budget(request_timeout: Duration) -> Server {
     let server = Server::with_options(HttpOptions {
         max_body_bytes_in_flight: 128 * 1024,
-        timeouts: Timeouts { request: request_timeout, ..Timeouts::default() },
+        timeouts: Timeouts {
+            request: request_timeout,
+            write: request_timeout.max(Timeouts::default().write),
+            ..Timeouts::default()
+        },
         ..HttpOptions::default()
     });
     server.put("/kv/large", &[b'x'; 100 * 1024]).await;
     server
 }
 
-/// Starts an upload that never ends, and keeps most of that budget.
-async fn occupy_budget(server: &Server) -> Client {
+/// Starts a put that keeps most of that budget, because the node does not answer it until the result is dropped.
+async fn occupy_budget(server: &Server) -> (Client, oneshot::Sender<()>) {
     while server.metrics.http_body_bytes.get() != 0 {
         tokio::task::yield_now().await;
     }
-    let mut upload = server.connect().await;
-    upload.send(b"PUT /kv/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n").await;
-    while server.metrics.http_body_bytes.get() == 0 {
+    let (mut upload, (resume, pause)) = (server.connect().await, oneshot::channel());
+    *server.fake.pause_of_next.lock().unwrap() = Some(pause);
+    upload.send(&request("PUT", "/kv/b", &[], Some(&[b'x'; 100_000]))).await;
+    while server.fake.pause_of_next.lock().unwrap().is_some() {
         tokio::task::yield_now().await;
     }
-    upload
+    (upload, resume)
 }
 
 #[actix_web::test]

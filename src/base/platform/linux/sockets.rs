@@ -7,10 +7,11 @@
 use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use libc::{IPPROTO_TCP, SO_BUF_LOCK, SO_MEMINFO, SO_RCVLOWAT, SOL_SOCKET, TCP_INFO, socklen_t};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 /// The bits of `SO_BUF_LOCK`.
 const SEND_LOCK: u32 = 1;
@@ -23,6 +24,9 @@ const WMEM_QUEUED: usize = 5;
 /// The indexes of fields in `struct tcp_info`, in words of 32 bits.
 const NOTSENT_BYTES: usize = 36;
 const MIN_RTT: usize = 37;
+
+/// What the default of `net.core.wmem_max` allows before Linux 6.18.
+const DEFAULT_MAX_SEND_BYTES: usize = 416 << 10;
 
 /// The largest value of `TCP_MAXSEG`.
 const MAX_SEGMENT_BYTES: usize = 32_767;
@@ -73,6 +77,15 @@ impl<'a> SocketBuffers<'a> {
     /// Locks the send buffer at a size that the system allows.
     pub fn set_send_buffer(&self, len_bytes: usize) -> io::Result<()> {
         self.0.set_send_buffer_size(len_bytes / 2)
+    }
+
+    /// Returns the largest size that [`SocketBuffers::set_send_buffer`] can set.
+    pub fn max_send_buffer_bytes() -> usize {
+        static MAX_BYTES: LazyLock<io::Result<usize>> = LazyLock::new(|| {
+            let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+            socket.set_send_buffer_size(1 << 29).and_then(|()| socket.send_buffer_size())
+        });
+        *MAX_BYTES.as_ref().unwrap_or(&DEFAULT_MAX_SEND_BYTES)
     }
 
     /// Lets the kernel tune the send buffer.

@@ -31,6 +31,10 @@ impl SocketBuffers {
         unsupported()
     }
 
+    pub fn max_send_buffer_bytes() -> usize {
+        0
+    }
+
     pub fn unlock_send_buffer(&self) -> io::Result<()> {
         unsupported()
     }

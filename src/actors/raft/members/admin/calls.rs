@@ -220,7 +220,7 @@ impl Admin {
         Err(refusal)
     }
 
-    /// Has a member drain, and waits until its clients have left. Returns whether that took any time. A member that does not
+    /// Has a member drain, and waits for the end of that. Returns whether that took any time. A member that does not
     /// respond cannot serve them either.
     pub async fn drain(&self, member: &Member, deadline: Instant) -> bool {
         let responds = |peer: &Peer| {
