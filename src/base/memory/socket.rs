@@ -1,7 +1,7 @@
 //! A TCP connection whose kernel buffers stay within a budget.
 //!
 //! cgroup v2 charges socket buffers to the memory limit, and Linux lets each grow to megabytes. Here both buffers of a connection
-//! start small, and are locked. One that limits the rate of its connection doubles, as far as a shared [`Pool`] allows:
+//! start small, and are locked. One that limits the rate of its connection grows in steps, as far as a shared [`Pool`] allows:
 //!
 //! * the receive buffer, when a quarter of it is read within two round trips;
 //! * the send buffer, when it blocks a write, and a third of its data is in flight.
@@ -119,6 +119,13 @@ impl Buffer {
         self.growth.len_bytes() > 0
     }
 
+    /// Returns the next size for a buffer that has `len_bytes`. It skips two doublings while that takes little of the free memory.
+    fn next_size(&self, len_bytes: usize) -> usize {
+        let pool = self.growth.pool();
+        let free_bytes = pool.limit_bytes().saturating_sub(pool.used_bytes());
+        if 8 * len_bytes <= free_bytes / 16 { 8 * len_bytes } else { 2 * len_bytes }
+    }
+
     /// Takes the memory for a size of `len_bytes`. A step leaves two thirds of what is free to other buffers.
     fn try_grow(&mut self, len_bytes: usize, round_trip: Duration) -> bool {
         let (pool, is_near) = (self.growth.pool(), round_trip < DISTANT_ROUND_TRIP);
@@ -150,9 +157,9 @@ impl Buffers {
         };
         let is_limiting =
             quarters > 1 || self.sample.0 - started <= 2 * round_trip.max(MIN_ROUND_TRIP);
-        let doubled_bytes = MAX_RECEIVE_BYTES.min(2 * self.receive.len_bytes());
-        if is_limiting && self.receive.try_grow(doubled_bytes, round_trip) {
-            kernel.enlarge_receive_buffer(doubled_bytes)?;
+        let larger_bytes = MAX_RECEIVE_BYTES.min(self.receive.next_size(self.receive.len_bytes()));
+        if is_limiting && self.receive.try_grow(larger_bytes, round_trip) {
+            kernel.enlarge_receive_buffer(larger_bytes)?;
             self.rest_check.get_or_insert_with(|| Box::pin(sleep(REST_TIME)));
         }
         Ok(())
@@ -166,8 +173,8 @@ impl Buffers {
         let is_limiting = 3 * used_bytes >= 2 * len_bytes && 3 * unsent_bytes <= 2 * used_bytes;
         let max_locked_bytes = SocketBuffers::max_send_buffer_bytes().min(TUNED_SEND_BYTES - 1);
         let is_locked = len_bytes < max_locked_bytes;
-        let doubled_bytes = max_locked_bytes.min(2 * len_bytes.max(used_bytes));
-        let larger_bytes = if is_locked { doubled_bytes } else { TUNED_SEND_BYTES };
+        let next_bytes = max_locked_bytes.min(self.send.next_size(len_bytes.max(used_bytes)));
+        let larger_bytes = if is_locked { next_bytes } else { TUNED_SEND_BYTES };
         if is_limiting && self.send.try_grow(larger_bytes, round_trip) {
             kernel.set_send_buffer(larger_bytes)?;
             if !is_locked {
