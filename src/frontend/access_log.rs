@@ -275,7 +275,7 @@ pub(crate) fn log_aborted_response(cause: &str, client: SocketAddr, state: &Fron
         log::warn!("suppressed log lines for {suppressed} more aborted responses");
     }
     let id = trace::id().unwrap_or_default();
-    log::warn!("aborted a response after it had begun: {cause}; id={id} client={client}");
+    log::warn!("aborted a response after it had begun: {cause}; request_id={id} client={client}");
 }
 
 /// A per-second limit on log lines.

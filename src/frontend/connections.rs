@@ -94,7 +94,7 @@ enum Ticket {
     Place(OwnedSemaphorePermit, BoxFuture<'static, ConnectionPermit>),
 }
 
-/// What the requests of a connection know about its standing.
+/// The handle through which requests mark their connection as busy, and learn whether it is within the limit.
 #[derive(Clone)]
 pub(crate) struct ConnectionHandle {
     limit: Arc<ConnectionLimit>,

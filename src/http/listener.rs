@@ -54,13 +54,13 @@ pub struct Socket {
 /// A TCP stream, with or without TLS.
 type Transport = Either<BoundedSocket, Box<TlsStream<BoundedSocket>>>;
 
-/// What actix-http serves.
+/// A connection in the form that actix-http serves.
 type Opened = (Connection<Transport>, Protocol, Option<SocketAddr>);
 
 /// The address of the socket that accepted a connection.
 struct ListenAddress(SocketAddr);
 
-/// What the connections of one socket share, on all workers.
+/// The state that the connections of one socket share, on all workers.
 struct Port {
     state: web::Data<State>,
     address: SocketAddr,

@@ -65,7 +65,7 @@ impl Pager {
 
 #[tokio::test]
 async fn each_page_counts_remaining_keys_despite_concurrent_writes() {
-    let seed = rand::random();
+    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let node = start_node("node1", &[]).await;

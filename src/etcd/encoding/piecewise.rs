@@ -1,9 +1,12 @@
 //! Responses that are sent piece by piece, in memory that does not depend on their size.
 //!
 //! A task reads the listings of the response ([`crate::etcd::kv::listing`]) and encodes their records into small pieces, each when
-//! the connection has taken the previous one. A client that stops reading, or is slow and in the way of others, loses its response, which
-//! frees the memory and the pinned state. An error can then no longer be a response of its own. The gateway aborts the body. gRPC puts it into the trailers,
-//! but Go's client discards those in the middle of a message and reports `unexpected EOF`, so the node logs the cause.
+//! the connection has taken the previous one. A client loses its response if it stops reading, or if it is slow and others need the
+//! memory. That also frees the pinned state.
+//!
+//! Once the first piece is sent, an error can no longer be a response of its own. The gateway aborts the body. gRPC puts the error
+//! into the trailers, but Go's client discards those in the middle of a message and reports `unexpected EOF`. The node therefore
+//! logs the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +53,7 @@ pub(crate) fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>
     trace::record_bytes(outline.len_bytes);
     let (pieces, mut receiver) = mpsc::channel(1);
     let options = &call.frontend().options;
-    let enlargement =
-        call.frontend().admission.clients.try_enlarge_buffer(PIECES * LARGE_PIECE_BYTES);
+    let enlargement = call.frontend().admission.clients.try_take_spare(PIECES * LARGE_PIECE_BYTES);
     let usual_bytes = 2 * call.frontend().gateway.memory.buffer_bytes();
     let piece_bytes = if enlargement.is_some() { LARGE_PIECE_BYTES } else { usual_bytes };
     let mut output = Output {
@@ -94,8 +96,9 @@ struct Output {
     piece_bytes: usize,
     max_stall: Duration,
     stall_timeout: StallTimeout,
-    /// The rate at which the client has read since the call last took memory, and the bytes since then, without the overhead of Base64.
+    /// Measures how fast the client reads the current batch of records.
     pace: Option<Pace>,
+    /// The sent bytes of that batch, without the overhead of Base64.
     sent_bytes: usize,
     call: Arc<Call>,
 }

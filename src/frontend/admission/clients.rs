@@ -46,14 +46,15 @@ pub(crate) struct ClientMemory {
 impl ClientMemory {
     pub(crate) fn new(plan: &MemoryPlan) -> ClientMemory {
         let (pool, limit_bytes) = (Pool::new(plan.client_bytes()), plan.client_bytes());
-        // The rest is left to new connections.
-        let (lending_limit, connections) =
-            (limit_bytes / 16 * 15, Arc::<OpenConnections>::default());
+        let connections = Arc::<OpenConnections>::default();
+        // Headers leave a reserve to new connections. Slow transfers last longer, and leave the streams' reserve too.
+        let buffers = pool.share(limit_bytes / 2, limit_bytes / 16 * 15);
+        let slow = pool.share(limit_bytes / 2, limit_bytes / 8 * 7);
         ClientMemory {
             costs: plan.client_costs(),
-            buffers: pool.share(limit_bytes / 2, lending_limit),
+            buffers,
             sockets: SocketBudget::new(plan.socket_bytes(), Pool::new(plan.socket_growth_bytes())),
-            slow: SlowClients::new(pool.share(limit_bytes / 2, lending_limit), connections.clone()),
+            slow: SlowClients::new(slow, connections.clone()),
             connections,
             pool,
         }
@@ -63,6 +64,12 @@ impl ClientMemory {
     pub(crate) fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<Charge> {
         let divisor = if len_bytes <= USUAL_GROWTH_BYTES { 1 } else { 2 };
         self.buffers.take_within(len_bytes, self.buffers.limit_bytes() / divisor)
+    }
+
+    /// Takes memory that only makes a transfer faster, as long as no client could need it soon.
+    pub(crate) fn try_take_spare(&self, len_bytes: usize) -> Option<Charge> {
+        let is_spare = self.pool.used_bytes() + len_bytes <= self.pool.limit_bytes() / 4 * 3;
+        is_spare.then(|| self.try_enlarge_buffer(len_bytes))?
     }
 
     pub(crate) fn subscribe(
@@ -96,5 +103,20 @@ impl ClientMemory {
                 limit_bytes >> 20
             ))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfers_leave_memory_for_streams_beside_the_most_watches() {
+        let (clients, metrics) = (ClientMemory::new(&MemoryPlan::assumed()), Metrics::new("test"));
+        let subscribe = |kind| clients.subscribe(kind, &metrics).ok();
+        let mut held = Vec::from_iter(std::iter::from_fn(|| subscribe(Subscription::WatchStream)));
+        held.extend(std::iter::from_fn(|| clients.try_take_spare(64 << 10)));
+        held.extend(std::iter::from_fn(|| clients.slow.share.try_take(1 << 10)));
+        assert!(subscribe(Subscription::OtherStream).is_some());
     }
 }

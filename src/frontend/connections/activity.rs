@@ -1,4 +1,4 @@
-//! Which connections are idle, and their closing for the sake of new clients.
+//! The eviction of idle connections, which makes room for new clients.
 
 use std::collections::BTreeMap;
 use std::mem::DropGuard;
@@ -89,7 +89,7 @@ impl Api {
     }
 }
 
-/// What a connection frees when it is closed.
+/// An open connection, and the resources that closing it frees.
 #[derive(Clone)]
 pub(super) struct Entry {
     pub activity: Arc<Activity>,

@@ -56,7 +56,7 @@ pub(crate) struct EventStream {
     _permit: WatchPermit,
 }
 
-/// What a large batch keeps in the budgets.
+/// The memory that a large batch holds until it is sent.
 struct BatchMemory {
     _batch: Arc<Batch>,
     _hold: MemoryHold,

@@ -33,6 +33,9 @@
 //! dirty bytes, and the caller begins a checkpoint in time. As long as at most three quarters of its frames are dirty,
 //! the pool exceeds its size by at most a tenth. Large pages count against the same limit. Memory whose pages are not
 //! being read is returned to the OS ([`cold`]).
+//!
+//! No evicted frame returns while one thread stays pinned, for example because it waits for the CPU or the disk. Other readers then
+//! enlarge the pool by at most an eighth, and beyond that read their pages without caching them.
 
 mod array;
 mod cold;
@@ -51,7 +54,7 @@ pub(crate) use crossbeam_epoch::{Guard, pin};
 
 use self::array::Array;
 pub use self::cold::KEPT_CACHE_BYTES;
-use self::frames::FrameId;
+use self::frames::{BLOCK_FRAMES, FrameId};
 use self::large::LargePages;
 use self::pool::{FrameMemory, Pool};
 pub(crate) use self::writer::CacheWriter;
@@ -83,6 +86,9 @@ const PROBES_PER_FRAME: usize = 16;
 /// `MIN_OVERSIZE_PROBES`, so that the pool does not keep growing merely because scans give up early.
 const OVERSIZE_DIVISOR: usize = 16;
 const MIN_OVERSIZE_PROBES: usize = 4_096;
+
+/// While evicted frames are on their way back, readers enlarge a full pool by at most `1 / OVERDRAFT_DIVISOR`, or by one block.
+const OVERDRAFT_DIVISOR: usize = 8;
 
 /// Skipping this many frames without an evictable page counts as one probe.
 const FRAMES_PER_PROBE: u32 = 256;
@@ -209,11 +215,15 @@ impl Cache {
         }
     }
 
-    /// Takes an unused frame to read a page into.
-    pub(crate) fn free_frame(&self, guard: &Guard) -> FreeFrame<'_> {
+    /// Takes an unused frame to read a page into. Returns `None` if the pool would grow too far for it.
+    pub(crate) fn free_frame(&self, guard: &Guard) -> Option<FreeFrame<'_>> {
+        if self.is_overdrawn() {
+            guard.flush();
+            return None;
+        }
         let mut ids = Vec::with_capacity(1);
         self.take_frames(1, &mut ids, guard);
-        FreeFrame { memory: &self.memory, id: ids[0] }
+        Some(FreeFrame { memory: &self.memory, id: ids[0] })
     }
 
     /// Installs a page that was read from disk and verified. Returns the page that the table then holds, which another
@@ -364,6 +374,13 @@ impl Cache {
             self.memory.release_later(pool, frames, guard);
         }
         pool.backoff = pool.backoff.saturating_sub(count);
+    }
+
+    /// Returns whether the pool is well above its size, and has no free frame only because a pinned thread delays their release.
+    fn is_overdrawn(&self) -> bool {
+        let (capacity, pool) = (self.capacity(), self.memory.pool());
+        let overdraft = (capacity / OVERDRAFT_DIVISOR).max(BLOCK_FRAMES as usize);
+        pool.free.is_empty() && pool.pending_release > 0 && pool.len() >= capacity + overdraft
     }
 
     /// Returns the number of frames that the pool may have.

@@ -330,12 +330,13 @@ impl Pager {
     fn load<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
         self.check_reference(at)?;
         self.preloader.note_miss(at);
-        if at.span > 1 {
+        let Some(mut frame) = (at.span == 1).then(|| self.cache.free_frame(guard)).flatten() else {
             let page = Arc::new(self.time_miss(|| self.read(at))?);
-            self.insert_into_cache(&page, guard);
+            if at.span > 1 {
+                self.cache.install_large(&page);
+            }
             return Ok(PageView::Large(page));
-        }
-        let mut frame = self.cache.free_frame(guard);
+        };
         self.time_miss(|| self.read_into(at, &mut *frame))?;
         match self.cache.install(at, frame, guard) {
             Some(page) => Ok(page),
@@ -351,7 +352,7 @@ impl Pager {
         if at.span > 1 {
             return self.cache.install_large(page);
         }
-        let mut frame = self.cache.free_frame(guard);
+        let Some(mut frame) = self.cache.free_frame(guard) else { return };
         frame.copy_from_slice(page.bytes());
         // Another reader may have installed the same page first.
         self.cache.install(at, frame, guard);

@@ -177,7 +177,10 @@ async fn starved_requests_and_aborted_responses_are_reported() {
     fill(node, "doc/", &random(4 * MIB), 3).await;
     let _stalled = stalled_ranges(node, "doc/", 100).await;
     let line = until("the abort", async || node.log_lines("aborted a response").pop()).await;
-    assert!(line.contains("waiting for the client to read") && line.contains(" id="), "{line}");
+    assert!(
+        line.contains("waiting for the client to read") && line.contains(" request_id="),
+        "{line}"
+    );
     until("the starvation", async || node.log_lines("Large requests are starved").pop()).await;
     assert_ne!(node.get("/cluster/health").await.json()["verdict"], "healthy");
 }

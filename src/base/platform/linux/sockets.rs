@@ -25,7 +25,7 @@ const WMEM_QUEUED: usize = 5;
 const NOTSENT_BYTES: usize = 36;
 const MIN_RTT: usize = 37;
 
-/// What the default of `net.core.wmem_max` allows before Linux 6.18.
+/// The largest send buffer that the default of `net.core.wmem_max` allows before Linux 6.18.
 const DEFAULT_MAX_SEND_BYTES: usize = 416 << 10;
 
 /// The largest value of `TCP_MAXSEG`.

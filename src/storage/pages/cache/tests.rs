@@ -12,7 +12,7 @@ fn at(number: u64, birth: u64) -> PageRef {
 /// Installs a page as a reader does after a cache miss.
 fn install(cache: &Cache, number: u64) {
     let guard = pin();
-    let mut frame = cache.free_frame(&guard);
+    let mut frame = cache.free_frame(&guard).unwrap();
     frame.fill(number as u8);
     page::init(&mut *frame, PageKind::Leaf, at(number, 1));
     cache.install(at(number, 1), frame, &guard);
@@ -144,6 +144,24 @@ fn hot_pool_exceeds_size_by_at_most_a_tenth() {
 }
 
 #[test]
+fn pinned_thread_does_not_let_readers_enlarge_the_pool() {
+    let pages = 4_096;
+    let (cache, _writer) = Cache::new(pages * PAGE_BYTES);
+    let guard = pin();
+    for number in 2..20_000 {
+        if let Some(mut frame) = cache.free_frame(&guard) {
+            page::init(&mut *frame, PageKind::Leaf, at(number, 1));
+            cache.install(at(number, 1), frame, &guard);
+        }
+    }
+    assert_eq!(cache.used_bytes() / PAGE_BYTES, pages / 8 * 9);
+    drop(guard);
+    cache.wait_for_releases();
+    install(&cache, 30_000);
+    assert!(is_cached(&cache, 30_000));
+}
+
+#[test]
 fn prefault_is_limited_by_capacity() {
     let pages = 4_000;
     let (cache, _writer) = Cache::new(pages * PAGE_BYTES);
@@ -254,7 +272,7 @@ fn readers_never_see_a_page_change() {
                         seen += 1;
                     }
                     let (number, guard) = (1_000 + reader * 1_000 + seen % 500, pin());
-                    let mut frame = cache.free_frame(&guard);
+                    let Some(mut frame) = cache.free_frame(&guard) else { continue };
                     page::init(&mut *frame, PageKind::Leaf, at(number, 1));
                     cache.install(at(number, 1), frame, &guard);
                 }
