@@ -4,7 +4,7 @@
 //! start small, and are locked. One that limits the rate of its connection grows in steps, as far as a shared [`Pool`] allows:
 //!
 //! * the receive buffer, when a quarter of it is read within two round trips;
-//! * the send buffer, when it blocks a write, and a third of its data is in flight.
+//! * the send buffer, when it blocks a write, and at most two thirds of its data are still unsent.
 //!
 //! Nearby clients are fast even with small buffers, so they leave half of the pool to distant ones. While the pool is short, a
 //! connection that rests returns what it took. The exception is the receive buffer of a nearby client. TCP cannot withdraw a window
@@ -169,8 +169,10 @@ impl Buffers {
     fn note_blocked_write(&mut self, kernel: &SocketBuffers) -> io::Result<()> {
         let (round_trip, unsent_bytes) = kernel.round_trip_and_unsent_bytes()?;
         let (len_bytes, (_, used_bytes)) = (self.send.len_bytes(), kernel.used_bytes()?);
-        // The kernel reports a socket as writable only while a third of its buffer is free.
-        let is_limiting = 3 * used_bytes >= 2 * len_bytes && 3 * unsent_bytes <= 2 * used_bytes;
+        // The kernel reports a socket as writable only while a third of its buffer is free. One acknowledgement empties a small
+        // buffer, often before this check, but the blocked write has then lost its turn on the worker.
+        let was_full = len_bytes < ROOMY_BYTES || 3 * used_bytes >= 2 * len_bytes;
+        let is_limiting = was_full && 3 * unsent_bytes <= 2 * used_bytes;
         let max_locked_bytes = SocketBuffers::max_send_buffer_bytes().min(TUNED_SEND_BYTES - 1);
         let is_locked = len_bytes < max_locked_bytes;
         let next_bytes = max_locked_bytes.min(self.send.next_size(len_bytes.max(used_bytes)));
