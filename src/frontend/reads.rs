@@ -139,23 +139,11 @@ impl Reads {
         input: &I,
         read: fn(&dyn View, &I) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
-        match self.try_cached(|| read(&**view, input)) {
-            Some(result) => result,
-            None => self.run_on_pool(view, input, read).await,
+        if self.simulated.is_none()
+            && let Some(result) = without_blocking(|| read(&**view, input))
+        {
+            return result;
         }
-    }
-
-    /// Returns the result of `read`, unless it needs the disk.
-    fn try_cached<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
-        self.simulated.is_none().then(|| without_blocking(read))?
-    }
-
-    async fn run_on_pool<I: Clone + Send + Sync + 'static, T: Send + 'static>(
-        &self,
-        view: &Arc<dyn View>,
-        input: &I,
-        read: fn(&dyn View, &I) -> Result<T, RequestError>,
-    ) -> Result<T, RequestError> {
         // Boxed, so that the future of a cached read stays small.
         let finished = Box::pin(timeout(self.timeout, self.run_blocking(view, input, read)));
         finished.await.unwrap_or_else(|_| {

@@ -12,8 +12,7 @@ use conure_node::actors::messages::{RequestError, View};
 pub(crate) const BATCH_KEYS: usize = 256;
 pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
-/// The bytes of a batch that is read on the pool, if its caller has the memory. It keeps no worker from its connections, and each
-/// trip to the pool takes another turn on a busy one.
+/// The bytes of a batch of large records, if its caller has the memory. Each batch takes another turn on a busy worker.
 pub(crate) const LONG_BATCH_BYTES: usize = 4 * BATCH_BYTES;
 
 /// The form in which a scan returns a record.
@@ -73,8 +72,6 @@ pub(crate) struct Cursor<R = (Key, Record)> {
     reads: Reads,
     view: Arc<dyn View>,
     next: BatchQuery,
-    /// The size of a batch that needs the disk.
-    disk_batch_bytes: usize,
     batch: vec::IntoIter<Result<R, RequestError>>,
     is_last_batch: bool,
 }
@@ -85,6 +82,7 @@ struct BatchQuery {
     reverse: bool,
     keys_only: bool,
     max_keys: usize,
+    max_bytes: usize,
 }
 
 impl Reads {
@@ -114,8 +112,13 @@ impl Reads {
         Cursor {
             reads: self.for_current_request(),
             view: view.clone(),
-            next: BatchQuery { range: range.clone(), reverse, keys_only, max_keys },
-            disk_batch_bytes: BATCH_BYTES,
+            next: BatchQuery {
+                range: range.clone(),
+                reverse,
+                keys_only,
+                max_keys,
+                max_bytes: BATCH_BYTES,
+            },
             batch: Vec::new().into_iter(),
             is_last_batch: range.is_empty(),
         }
@@ -123,9 +126,10 @@ impl Reads {
 }
 
 impl<R: Row> Cursor<R> {
-    /// Lets the batches that need the disk have [`LONG_BATCH_BYTES`].
-    pub(crate) fn with_long_batches(self) -> Cursor<R> {
-        Cursor { disk_batch_bytes: LONG_BATCH_BYTES, ..self }
+    /// Lets the batches have [`LONG_BATCH_BYTES`].
+    pub(crate) fn with_long_batches(mut self) -> Cursor<R> {
+        self.next.max_bytes = LONG_BATCH_BYTES;
+        self
     }
 
     pub(crate) async fn next(&mut self) -> Option<Result<R, RequestError>> {
@@ -143,16 +147,8 @@ impl<R: Row> Cursor<R> {
     async fn read_batch(&mut self) {
         let scan = self.reads.current_scan();
         let _turn = scan.pause_if_due().await;
-        let read = match self.reads.try_cached(|| self.next.read(&*self.view, BATCH_BYTES)) {
-            Some(read) => Ok(read),
-            None => {
-                let input = (self.next.clone(), self.disk_batch_bytes);
-                let read = |view: &dyn View, (query, max_bytes): &(BatchQuery, usize)| {
-                    Ok(query.read::<R>(view, *max_bytes))
-                };
-                self.reads.run_on_pool(&self.view, &input, read).await
-            }
-        };
+        let read =
+            self.reads.run(&self.view, &self.next, |view, query| Ok(query.read::<R>(view))).await;
         let (batch, is_full) = read.unwrap_or_else(|error| (vec![Err(error)], false));
         // A batch that large values have filled counts as much as one of many keys.
         let has_large_values = is_full && batch.len() < self.next.max_keys;
@@ -169,11 +165,7 @@ impl<R: Row> Cursor<R> {
 impl BatchQuery {
     /// Returns a batch, and whether it ended at a limit. An error is the last entry, so that a caller that stops before
     /// it does not fail.
-    fn read<R: Row>(
-        &self,
-        view: &dyn View,
-        max_bytes: usize,
-    ) -> (Vec<Result<R, RequestError>>, bool) {
+    fn read<R: Row>(&self, view: &dyn View) -> (Vec<Result<R, RequestError>>, bool) {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for entry in R::scan(view, &self.range, self.reverse, self.keys_only) {
             let entry_bytes = entry
@@ -184,7 +176,7 @@ impl BatchQuery {
             batch.push(entry);
             let Some(entry_bytes) = entry_bytes else { break };
             bytes += entry_bytes;
-            if batch.len() >= self.max_keys || bytes >= max_bytes {
+            if batch.len() >= self.max_keys || bytes >= self.max_bytes {
                 return (batch, true);
             }
         }
