@@ -31,6 +31,9 @@ const DEFAULT_MAX_SEND_BYTES: usize = 416 << 10;
 /// The largest value of `TCP_MAXSEG`.
 const MAX_SEGMENT_BYTES: usize = 32_767;
 
+/// The most that TCP's options take from a segment.
+const MAX_TCP_OPTION_BYTES: usize = 40;
+
 /// The buffers of a socket whose kernel lets them be both bounded and enlarged.
 pub struct SocketBuffers<'a>(SockRef<'a>);
 
@@ -53,7 +56,8 @@ impl<'a> SocketBuffers<'a> {
         // With the lock, the handshake would choose a window scale that allows no larger buffer later.
         self.unlock(RECEIVE_LOCK)?;
         // A buffer must hold several segments, or TCP waits for its timers. On loopback they have 64 KiB.
-        let segment_bytes = len_bytes / 4;
+        // The usual write is a quarter of the buffer, and must not need a second segment.
+        let segment_bytes = len_bytes / 4 + MAX_TCP_OPTION_BYTES;
         if segment_bytes <= MAX_SEGMENT_BYTES {
             self.0.set_tcp_mss(segment_bytes as u32)?;
         }
