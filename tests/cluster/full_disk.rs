@@ -4,6 +4,7 @@
 //! Mounting the file system requires root, so the test is ignored by default. Run it as root with
 //! `cargo test --test integration cluster::full_disk -- --ignored`.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -138,18 +139,23 @@ async fn full_leader_hands_over_and_is_reported_by_another_member() {
     let flags = [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds]].concat();
     let others = [Node::start("node2", &flags).await, Node::start("node3", &flags).await];
     others[0].wait_for_voters(3).await;
-    for number in 0..1_000 {
-        if full_gauge_equals(&small, 1.0).await {
-            break;
+    let puts = Cell::new(0);
+    // A shorter history or a purge of the log can free some space again.
+    let keep_full = async || {
+        while !full_gauge_equals(&small, 1.0).await {
+            let number = puts.replace(puts.get() + 1);
+            assert!(number < 1_000, "the disk never filled up");
+            small.put(&format!("/kv/fill-{number}"), value(number)).await;
         }
-        small.put(&format!("/kv/fill-{number}"), value(number)).await;
-    }
+    };
+    keep_full().await;
     until("a leader with space to accept puts", async || {
         (others[0].put("/kv/after", "v").await.status == 200).then_some(())
     })
     .await;
     for arguments in [&["status"][..], &["members"], &["top", "--once"]] {
         until(&format!("{arguments:?} to show the full disk"), async || {
+            keep_full().await;
             let output = run(conuresh(&others[1], arguments)).await;
             let text = String::from_utf8_lossy(&output.stdout);
             text.lines().any(|line| line.contains("node1") && line.contains("full")).then_some(())
