@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use reqwest::Method;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -9,6 +10,8 @@ use tokio::time::sleep;
 
 use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::process::{Node, conuresh, new_process, run, until};
+
+const LONG_DRAIN: &str = "--set=timeouts.drain=60s";
 
 /// Probes `node` until it assumes a load balancer.
 async fn probe(node: &Node) {
@@ -23,29 +26,50 @@ async fn wait_for_drain(node: &Node, reason: &str) {
         .await;
 }
 
-/// Starts `leave` behind a load balancer, and checks that the node then serves as unready.
-async fn assert_drains(node: &Node, reason: &str, leave: impl Future<Output = ()>) {
-    probe(node).await;
-    let clients = async {
-        wait_for_drain(node, reason).await;
-        node.put_with_retries("/kv/late", reason.to_owned()).await;
-        let reply = node.get_until(200, "/kv/late").await;
-        assert_eq!((&*reply.text(), reply.header("connection")), (reason, "close"));
-    };
-    tokio::join!(leave, clients);
+/// Waits for a drain, and checks that the node then serves as unready.
+async fn assert_drains(node: &Node, reason: &str) {
+    wait_for_drain(node, reason).await;
+    node.put_with_retries("/kv/late", reason.to_owned()).await;
+    let reply = node.get_until(200, "/kv/late").await;
+    assert_eq!((&*reply.text(), reply.header("connection")), (reason, "close"));
+}
+
+/// Asks `node` to remove `name`, and runs `meanwhile`, which must end before the drain does.
+async fn during_removal(node: &Node, name: &str, meanwhile: impl Future<Output = ()>) {
+    let headers = [("content-type", "application/json"), ("prefer", "wait=120")];
+    let body = format!(r#"{{"ID":"{name}"}}"#);
+    tokio::select! {
+        reply = node.request(Method::POST, "/remove", &headers, body) => {
+            panic!("the removal did not wait for the drain: {}", reply.unwrap().text());
+        }
+        () = meanwhile => {}
+    }
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn leader_drains_before_its_removal() {
-    let cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
-    let leader = cluster.leader().await;
-    let (leaving, other) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
-    let remove = async {
-        other.remove(&format!("node{}", leader + 1)).await.assert_ok();
+    let cluster = Cluster::start(3, &[LONG_DRAIN]).await;
+    let [leader, other, _] = &cluster.nodes[..] else { unreachable!() };
+    probe(leader).await;
+    during_removal(other, "node1", assert_drains(leader, "is being removed")).await;
+    assert!(!leader.status().await.unwrap().is_leader);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn member_drains_although_a_new_leader_has_not_heard_from_it() {
+    let cluster = Cluster::start(3, &[LONG_DRAIN]).await;
+    let [first, second, leaving] = &cluster.nodes[..] else { unreachable!() };
+    probe(leaving).await;
+    leaving.signal(Signal::STOP);
+    first.transfer("node2").await.assert_ok();
+    let resume = async {
+        sleep(Duration::from_secs(1)).await;
+        leaving.signal(Signal::CONT);
+        assert_drains(leaving, "is being removed").await;
     };
-    assert_drains(leaving, "is being removed", remove).await;
-    other.wait_for_voters(2).await;
+    during_removal(second, "node3", resume).await;
 }
 
 #[tokio::test]
@@ -54,15 +78,16 @@ async fn leader_drains_after_sigterm() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let leader = cluster.leader().await;
     let node = &mut cluster.nodes[leader];
-    assert_drains(node, "is stopping", async { node.signal(Signal::TERM) }).await;
+    probe(node).await;
+    node.signal(Signal::TERM);
+    assert_drains(node, "is stopping").await;
     assert_eq!(node.wait_for_exit().await.code(), Some(0));
 }
 
 /// Starts a cluster of two, whose follower serves etcd's API and drains for up to a minute.
 async fn start_pair() -> (Node, Node) {
     let first = Node::start("node1", &[]).await;
-    let flags =
-        ["--bootstrap=false", &format!("--seeds={}", first.url()), "--set=timeouts.drain=60s"];
+    let flags = ["--bootstrap=false", &format!("--seeds={}", first.url()), LONG_DRAIN];
     let second = Node::start_process(new_process("node2", &flags).with_etcd().unwrap()).await;
     second.wait_for_voters(2).await;
     second.wait_until_ready().await;
@@ -109,7 +134,7 @@ async fn removal_drains_for_half_of_its_timeout_and_closes_idle_connections() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn stopping_member_counts_for_no_quorum_and_does_not_become_the_leader() {
-    let cluster = Cluster::start(3, &["--set=timeouts.drain=60s"]).await;
+    let cluster = Cluster::start(3, &[LONG_DRAIN]).await;
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
     probe(third).await;
     third.signal(Signal::TERM);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Admin, Peer, peer_node};
+use super::{Admin, peer_node};
 use crate::actors::messages::{Join, Member, Members, RequestError, drain};
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose, Reject};
@@ -220,20 +220,19 @@ impl Admin {
         Err(refusal)
     }
 
-    /// Has a member drain, and waits for the end of that. Returns whether that took any time. A member that does not
-    /// respond cannot serve them either.
+    /// Has a member drain, and waits for the end of that. Returns whether that took any time. A member that is silent
+    /// cannot serve clients either, but a new leader must first give it time to respond.
     pub async fn drain(&self, member: &Member, deadline: Instant) -> bool {
-        let responds = |peer: &Peer| {
-            peer.member.node_id == member.node_id && peer.silent_for <= self.response_timeout()
+        let time_to_respond = || {
+            let peer = self.peers().into_iter().find(|it| it.member.node_id == member.node_id)?;
+            let silent_for = peer.silent_for.min(self.context.led_for());
+            let left = self.response_timeout().checked_sub(silent_for)?;
+            Some(left.min(deadline.checked_duration_since(Instant::now())?))
         };
-        if !self.peers().iter().any(responds) {
-            return false;
-        }
         let mut has_waited = false;
-        while let Ok(Response::Drain { is_complete: false }) = self
-            .send_to_member(member, &Request::Drain, self.response_timeout().min(RPC_TIMEOUT))
-            .await
-            && Instant::now() < deadline
+        while let Some(timeout) = time_to_respond()
+            && let Ok(Response::Drain { is_complete: false }) =
+                self.send_to_member(member, &Request::Drain, timeout).await
         {
             knobs::probe("member_drained");
             sleep(drain::POLL_INTERVAL).await;
