@@ -17,3 +17,7 @@ mod portable;
 pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
+
+// A feature cannot remove a dependency, so those of the Linux implementation would be reported as unused.
+#[cfg(all(target_os = "linux", feature = "portable"))]
+use {netlink_packet_core as _, netlink_packet_route as _, netlink_sys as _};
