@@ -11,6 +11,8 @@ use std::{env, fs, thread};
 use conure_harness::POLL_INTERVAL;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use crate::etcd::server;
 use crate::harness::process::{Node, run};
@@ -188,27 +190,22 @@ impl LimitedCluster {
 
     /// Runs `load` while a client makes small puts at the leader, each on a new connection.
     pub async fn beside_quiet_client<T>(&self, load: impl Future<Output = T>) -> T {
-        let (mut slowest, mut failures) = (Duration::ZERO, Vec::new());
-        let quiet = async {
-            loop {
-                let started = Instant::now();
-                let reply = self.nodes[0].try_put("/kv/quiet", "1").await;
-                slowest = slowest.max(started.elapsed());
-                match reply {
-                    Ok(reply) if reply.status == 200 => {}
-                    Ok(reply) => failures.push(reply.text()),
-                    Err(error) => failures.push(error.to_string()),
-                }
-                if !self.limit.are_all_running() {
-                    self.limit.assert_kept();
-                }
+        let (http, url) = (self.nodes[0].http.clone(), self.nodes[0].url() + "/kv/quiet");
+        let (running, is_running) = watch::channel(());
+        // On the threads of the load, the client would mostly measure its own delays.
+        let quiet = spawn_blocking(move || put_quietly(&http, &url, is_running));
+        let crash = async {
+            while self.limit.are_all_running() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            self.limit.assert_kept();
         };
         let result = tokio::select! {
             result = load => result,
-            () = quiet => unreachable!(),
+            () = crash => unreachable!(),
         };
+        drop(running);
+        let (slowest, failures) = quiet.await.unwrap();
         println!("the slowest quiet put took {slowest:?}");
         self.limit.assert_kept();
         // The gate's machine may be too busy for any put.
@@ -236,4 +233,25 @@ impl LimitedCluster {
         fs::write(files.find(|file| file.exists()).unwrap(), limit_bytes.to_string()).unwrap();
         true
     }
+}
+
+/// Makes small puts until the sender of `is_running` is dropped. Returns the longest time of one, and the failures.
+#[tokio::main(flavor = "current_thread")]
+async fn put_quietly(
+    http: &reqwest::Client,
+    url: &str,
+    is_running: watch::Receiver<()>,
+) -> (Duration, Vec<String>) {
+    let (mut slowest, mut failures) = (Duration::ZERO, Vec::new());
+    while is_running.has_changed().is_ok() {
+        let started = Instant::now();
+        match http.put(url).body("1").send().await {
+            Ok(response) if response.status() == 200 => {}
+            Ok(response) => failures.push(response.text().await.unwrap_or_default()),
+            Err(error) => failures.push(error.to_string()),
+        }
+        slowest = slowest.max(started.elapsed());
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    (slowest, failures)
 }
