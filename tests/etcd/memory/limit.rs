@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use conure_harness::POLL_INTERVAL;
+use conure_harness::{DEFAULT_TIMEOUT, POLL_INTERVAL};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -190,10 +190,10 @@ impl LimitedCluster {
 
     /// Runs `load` while a client makes small puts at the leader, each on a new connection.
     pub async fn beside_quiet_client<T>(&self, load: impl Future<Output = T>) -> T {
-        let (http, url) = (self.nodes[0].http.clone(), self.nodes[0].url() + "/kv/quiet");
+        let url = self.nodes[0].url() + "/kv/quiet";
         let (running, is_running) = watch::channel(());
         // On the threads of the load, the client would mostly measure its own delays.
-        let quiet = spawn_blocking(move || put_quietly(&http, &url, is_running));
+        let quiet = spawn_blocking(move || put_quietly(&url, is_running));
         let crash = async {
             while self.limit.are_all_running() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -237,12 +237,9 @@ impl LimitedCluster {
 
 /// Makes small puts until the sender of `is_running` is dropped. Returns the longest time of one, and the failures.
 #[tokio::main(flavor = "current_thread")]
-async fn put_quietly(
-    http: &reqwest::Client,
-    url: &str,
-    is_running: watch::Receiver<()>,
-) -> (Duration, Vec<String>) {
-    let (mut slowest, mut failures) = (Duration::ZERO, Vec::new());
+async fn put_quietly(url: &str, is_running: watch::Receiver<()>) -> (Duration, Vec<String>) {
+    let http = conure_harness::http().pool_max_idle_per_host(0).timeout(DEFAULT_TIMEOUT);
+    let (http, mut slowest, mut failures) = (http.build().unwrap(), Duration::ZERO, Vec::new());
     while is_running.has_changed().is_ok() {
         let started = Instant::now();
         match http.put(url).body("1").send().await {

@@ -125,6 +125,13 @@ async fn uploads_that_stall_just_before_their_end_step_aside() {
         stalled.push(stream);
     }
     assert_serves_large_requests(node).await;
+    // Those requests have not waited for the uploads to time out.
+    for mut stream in stalled {
+        stream.write_all(&upload[upload.len() - 1_000..]).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

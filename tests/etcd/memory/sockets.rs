@@ -7,18 +7,20 @@ use tokio::net::TcpStream;
 use super::limit::{LimitedCluster, MIB, size};
 use super::loads::{fill, http_puts};
 use super::random;
-use crate::harness::process::until;
+use crate::harness::process::{DEFAULT_TIMEOUT, until};
 
 /// The parts `kernel` and `requests` of the plan.
 const MAX_SOCKET_MIB: u64 = 44;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_on_reused_connections_wait_with_their_clients() {
-    let cluster = LimitedCluster::start(1).await;
+    let mut cluster = LimitedCluster::start(1).await;
+    // Linux enlarges the buffer of a connection that has carried a large body. A node's usual client opens a new one each time.
+    cluster.nodes[0].http = conure_harness::http().timeout(DEFAULT_TIMEOUT).build().unwrap();
     let node = &cluster.nodes[0];
     for (value, clients) in [(random(4 * MIB), size(60, 300)), (random(500_000), size(300, 1_000))]
     {
-        let load = http_puts(node, "a/", &value, clients, size(2, 4));
+        let load = http_puts(node, "a/", &value, clients, size(3, 4));
         assert!(cluster.beside_quiet_client(load).await > 0);
     }
     assert!(cluster.peak_socket_mib() <= MAX_SOCKET_MIB);
