@@ -6,7 +6,7 @@
 //! * the receive buffer, when a quarter of it is read within two round trips;
 //! * the send buffer, when it blocks a write, and at most two thirds of its data are still unsent.
 //!
-//! Nearby clients are fast even with small buffers, so they leave half of the pool to distant ones. While the pool is short, a
+//! Nearby clients are fast with buffers of moderate size, so they leave half of the pool to distant ones. While the pool is short, a
 //! connection that rests returns what it took. The exception is the receive buffer of a nearby client. TCP cannot withdraw a window
 //! that it has announced, and such a client would overrun the smaller buffer at once, and wait for its retransmissions.
 //!
@@ -43,6 +43,11 @@ const MIN_ROUND_TRIP: Duration = Duration::from_micros(100);
 
 /// The round trip from which a client is distant.
 const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(2);
+
+/// A step of growth may take the free memory divided by this. Many nearby connections are busy at once, and keep what they have
+/// taken. With larger steps, they would leave a later one so little that it waits for delayed acknowledgements.
+const NEAR_STEP_DIVISOR: usize = 16;
+const DISTANT_STEP_DIVISOR: usize = 3;
 
 /// A connection rests if it moves less than the size of its enlarged buffer in this time.
 const REST_TIME: Duration = Duration::from_secs(2);
@@ -119,20 +124,26 @@ impl Buffer {
         self.growth.len_bytes() > 0
     }
 
-    /// Returns the next size for a buffer that has `len_bytes`. It skips two doublings while that takes little of the free memory.
-    fn next_size(&self, len_bytes: usize) -> usize {
-        let pool = self.growth.pool();
-        let free_bytes = pool.limit_bytes().saturating_sub(pool.used_bytes());
-        if 8 * len_bytes <= free_bytes / 16 { 8 * len_bytes } else { 2 * len_bytes }
+    /// Returns the use of the pool up to which a connection with this round trip may grow, and how much of that is free.
+    fn limit_and_free_bytes(&self, round_trip: Duration) -> (usize, usize) {
+        let (pool, is_near) = (self.growth.pool(), round_trip < DISTANT_ROUND_TRIP);
+        let limit_bytes = pool.limit_bytes() / if is_near { 2 } else { 1 };
+        (limit_bytes, limit_bytes.saturating_sub(pool.used_bytes()))
     }
 
-    /// Takes the memory for a size of `len_bytes`. A step leaves two thirds of what is free to other buffers.
+    /// Returns the next size for a buffer that has `len_bytes`. It skips two doublings while that takes little of the free memory.
+    fn next_size(&self, len_bytes: usize, round_trip: Duration) -> usize {
+        let (_, free_bytes) = self.limit_and_free_bytes(round_trip);
+        if 8 * len_bytes <= free_bytes / NEAR_STEP_DIVISOR { 8 * len_bytes } else { 2 * len_bytes }
+    }
+
+    /// Takes the memory for a size of `len_bytes`. A step leaves most of what is free to other buffers.
     fn try_grow(&mut self, len_bytes: usize, round_trip: Duration) -> bool {
-        let (pool, is_near) = (self.growth.pool(), round_trip < DISTANT_ROUND_TRIP);
-        let max_bytes = pool.limit_bytes() / if is_near { 2 } else { 1 };
-        let max_step_bytes = max_bytes.saturating_sub(pool.used_bytes()) / 3;
-        (1..=max_step_bytes).contains(&len_bytes.saturating_sub(self.len_bytes()))
-            && self.growth.grow_within(len_bytes - self.start_bytes, max_bytes)
+        let (limit_bytes, free_bytes) = self.limit_and_free_bytes(round_trip);
+        let divisor =
+            if round_trip < DISTANT_ROUND_TRIP { NEAR_STEP_DIVISOR } else { DISTANT_STEP_DIVISOR };
+        (1..=free_bytes / divisor).contains(&len_bytes.saturating_sub(self.len_bytes()))
+            && self.growth.grow_within(len_bytes - self.start_bytes, limit_bytes)
     }
 
     /// Returns whether the buffer has rested since the last call, and `used_bytes` leave its growth unused.
@@ -157,7 +168,8 @@ impl Buffers {
         };
         let is_limiting =
             quarters > 1 || self.sample.0 - started <= 2 * round_trip.max(MIN_ROUND_TRIP);
-        let larger_bytes = MAX_RECEIVE_BYTES.min(self.receive.next_size(self.receive.len_bytes()));
+        let larger_bytes =
+            self.receive.next_size(self.receive.len_bytes(), round_trip).min(MAX_RECEIVE_BYTES);
         if is_limiting && self.receive.try_grow(larger_bytes, round_trip) {
             kernel.enlarge_receive_buffer(larger_bytes)?;
             self.rest_check.get_or_insert_with(|| Box::pin(sleep(REST_TIME)));
@@ -175,7 +187,8 @@ impl Buffers {
         let is_limiting = was_full && 3 * unsent_bytes <= 2 * used_bytes;
         let max_locked_bytes = SocketBuffers::max_send_buffer_bytes().min(TUNED_SEND_BYTES - 1);
         let is_locked = len_bytes < max_locked_bytes;
-        let next_bytes = max_locked_bytes.min(self.send.next_size(len_bytes.max(used_bytes)));
+        let next_bytes =
+            self.send.next_size(len_bytes.max(used_bytes), round_trip).min(max_locked_bytes);
         let larger_bytes = if is_locked { next_bytes } else { TUNED_SEND_BYTES };
         if is_limiting && self.send.try_grow(larger_bytes, round_trip) {
             kernel.set_send_buffer(larger_bytes)?;
@@ -303,5 +316,26 @@ impl AsyncWrite for BoundedSocket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearby_latecomer_grows_beside_many_busy_connections() {
+        let pool = Pool::new(12 << 20);
+        let grow = |buffer: &mut Buffer| {
+            buffer.try_grow(buffer.next_size(buffer.len_bytes(), MIN_ROUND_TRIP), MIN_ROUND_TRIP)
+        };
+        for count in 1..=40 {
+            let mut busy = Vec::from_iter((0..count).map(|_| Buffer::new(16 << 10, &pool)));
+            while busy.iter_mut().map(grow).filter(|&has_grown| has_grown).count() > 0 {}
+            let mut latecomer = Buffer::new(16 << 10, &pool);
+            while grow(&mut latecomer) {}
+            assert!(latecomer.len_bytes() >= ROOMY_BYTES, "beside {count}");
+            assert!(pool.used_bytes() <= 6 << 20);
+        }
     }
 }
