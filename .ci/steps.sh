@@ -10,7 +10,7 @@
 # run on each core.
 cargo_test() {
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo test --workspace --locked --features slow-tests \
-        --config .ci/optimized.toml "$@"
+        --config .ci/optimized.toml "$@" | tee --append "$WORK/tests.log"
 }
 
 # Builds the debug programs as the tests do. `cargo build` would select other features of the dependencies and compile them again.

@@ -230,7 +230,6 @@ async fn backup_under_load_restores_as_new_cluster() {
 #[tokio::test]
 async fn corrupt_or_truncated_backup_is_refused_with_offset() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     fill(&client(vec![node.url()])).await;
     let temp_dir = tempfile::tempdir().unwrap();
     let good = temp_dir.path().join("good.backup");

@@ -81,7 +81,6 @@ async fn export_imports_into_another_cluster_repeatedly() {
 #[tokio::test]
 async fn export_reports_omitted_leased_keys() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     let client = client(vec![node.url()]);
     let lease = client.lease_grant(Duration::from_hours(1)).await.unwrap();
     for key in [b"a", b"c"] {
@@ -97,7 +96,6 @@ async fn export_reports_omitted_leased_keys() {
 #[tokio::test]
 async fn failed_import_reports_line_and_can_resume() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     let temp_dir = tempfile::tempdir().unwrap();
     let path = temp_dir.path().join("lines");
     let path = path.to_str().expect("valid UTF-8");
@@ -139,7 +137,6 @@ async fn failed_import_reports_line_and_can_resume() {
 #[tokio::test]
 async fn etcd_and_consul_exports_are_imported() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     let temp_dir = tempfile::tempdir().unwrap();
     let path = temp_dir.path().join("exported");
     let path = path.to_str().expect("valid UTF-8");

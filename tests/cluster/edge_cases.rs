@@ -73,7 +73,6 @@ async fn any_bytes_can_be_a_key() {
 #[tokio::test]
 async fn path_and_query_keys_match_without_normalization() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let line = |line: &str| format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n");
     // Write the request manually: an HTTP library would normalize the path.
     let put = line("PUT /kv/a/../b//c%2fd%00%ff%20e") + "Content-Length: 2\r\n\r\nhi";
@@ -89,7 +88,6 @@ async fn path_and_query_keys_match_without_normalization() {
 #[tokio::test]
 async fn empty_and_oversized_keys_are_refused() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.put("/kv", "v").await.assert_problem(400, "missing_key", "");
     node.put("/kv?key=", "v").await.assert_problem(400, "missing_key", "");
     let long = format!("/kv?key={}", "k".repeat(4097));
@@ -176,7 +174,6 @@ async fn oversized_value_gets_413_from_leader_and_follower() {
 #[tokio::test]
 async fn invalid_join_body_is_refused_and_changes_nothing() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     for (body, expected) in [
         ("", ""),
         ("{", ""),

@@ -9,7 +9,6 @@ use crate::harness::process::Node;
 #[tokio::test]
 async fn files_are_imported_completely_or_not_at_all_and_exported_again() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let import = async |name: &str, bytes: &[u8], options: &[&str]| {
@@ -66,7 +65,6 @@ async fn oversized_value_is_found_first_and_doubtful_names_are_reported() {
     let node =
         Node::start("node1", &[RELAXED_TIMEOUTS, &["--set=limits.max_value_bytes=2KiB"]].concat())
             .await;
-    node.wait_until_ready().await;
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let output = async |args: &[&str]| combined_output(&shell(&node, args).await);

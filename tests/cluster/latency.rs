@@ -11,7 +11,6 @@ use crate::harness::process::Node;
 async fn sequential_durable_puts_are_all_stored() {
     let writes = conure_harness::test_size(100, 1_000);
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let http = conure_harness::http().tcp_nodelay(true).build().unwrap();
     let start = Instant::now();
     let mut latencies: Vec<Duration> = Vec::with_capacity(writes);

@@ -23,7 +23,6 @@ async fn idle_heap_uses_small_pages_and_requests_huge_pages_for_growth() {
         return eprintln!("this kernel has no huge pages");
     }
     let node = Node::start("node1", &["--workers=2"]).await;
-    node.wait_until_ready().await;
     let pid = node.pid().expect("the node is running").as_raw_nonzero();
     let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
     let field = |name| maps.lines().filter_map(move |line| line.strip_prefix(name).map(str::trim));
@@ -40,7 +39,6 @@ async fn idle_heap_uses_small_pages_and_requests_huge_pages_for_growth() {
 #[tokio::test]
 async fn sigterm_finishes_request_in_flight_and_exits_0() {
     let mut node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.put("/kv/before", "v").await.assert_ok();
 
     // Send half a request, so that it is in flight when the signal arrives.
@@ -109,7 +107,6 @@ async fn graceful_stop_of_all_nodes_loses_nothing() {
 #[tokio::test]
 async fn constant_status_polling_does_not_block_writes() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let cluster = Cluster { nodes: vec![node] };
     let load = Load::start(&cluster, 8);
     let node = &cluster.nodes[0];
@@ -127,7 +124,6 @@ async fn constant_status_polling_does_not_block_writes() {
 #[tokio::test]
 async fn second_node_on_same_directory_is_refused() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let mut second = conure_db();
     second.args(["--raft-addr=127.0.0.1:1", "--http-addr=127.0.0.1:2", "--data-dir"]);
     let (code, text) = exit_code_and_output(
@@ -147,7 +143,6 @@ async fn second_node_on_same_directory_is_refused() {
 #[cfg_attr(feature = "rocksdb", ignore = "`check` does not read RocksDB")]
 async fn check_accepts_stopped_node_and_refuses_running_one() {
     let mut node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     for number in 0..50 {
         node.put(&format!("/kv/key-{number}"), "value").await.assert_ok();
     }
@@ -176,7 +171,6 @@ async fn check_accepts_stopped_node_and_refuses_running_one() {
 #[tokio::test]
 async fn directory_of_another_node_is_refused() {
     let mut node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.put("/kv/a", "b").await.assert_ok();
     node.terminate().await;
     let mut other = conure_db();
@@ -281,7 +275,6 @@ async fn invalid_settings_exit_2_with_key_and_source() {
 #[tokio::test]
 async fn logs_are_json_lines_on_request() {
     let mut node = Node::start("node1", &["--log-format=json"]).await;
-    node.wait_until_ready().await;
     node.terminate().await;
     let log = node.log();
     for line in log.lines() {
@@ -331,7 +324,6 @@ async fn idle_connections_never_stop_a_node() {
 #[tokio::test]
 async fn node_exits_when_data_directory_is_deleted() {
     let mut node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let directory = node.data_dir().to_str().expect("valid UTF-8").to_owned();
     assert!(node.log().contains(&format!("data directory {directory} is empty; initializing")));
     node.terminate().await;
@@ -350,7 +342,6 @@ async fn node_exits_when_data_directory_is_deleted() {
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn idle_node_allocates_less_than_30_mb() {
     let node = Node::start("node1", &["--workers=2"]).await;
-    node.wait_until_ready().await;
     let allocated = node.allocated_bytes().expect("the node is running");
     assert!(allocated < 30_000_000, "{allocated} bytes");
 }

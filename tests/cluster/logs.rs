@@ -93,7 +93,6 @@ async fn slow_request_is_logged_as_json_with_timings() {
 #[tokio::test]
 async fn log_level_changes_at_run_time() {
     let node = Node::start("node1", &["--log-level=warn"]).await;
-    node.wait_until_ready().await;
     assert!(!node.log().contains("INFO"), "{}", node.log());
     let shell = async |arguments: &[&str]| {
         let output = run(conuresh(&node, arguments)).await;

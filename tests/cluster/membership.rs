@@ -72,7 +72,6 @@ async fn removing_leader_under_load_loses_nothing() {
 #[tokio::test]
 async fn the_last_voter_cannot_be_removed() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.remove("node1").await.assert_problem(409, "refused", "last voter");
     node.put("/kv/k", "v").await.assert_ok();
 }

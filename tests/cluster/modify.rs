@@ -12,7 +12,6 @@ use crate::harness::process::{Node, until};
 #[tokio::test]
 async fn shell_counts_touches_moves_and_finds_keys() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     for (command, code, expected) in [
         ("add stock/1 3", 0, "3\n"),
         ("add stock/1 -4 --min 0", 5, "stock/1 is 3"),
@@ -41,7 +40,6 @@ async fn shell_counts_touches_moves_and_finds_keys() {
 #[tokio::test]
 async fn search_returns_an_empty_page_after_a_bounded_amount_of_work() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
-    node.wait_until_ready().await;
     let client = client(vec![node.url()]);
     let put = |number| TxnOp::Put {
         key: Key::new(format!("{number:x<4096}")).unwrap(),
@@ -68,7 +66,6 @@ async fn search_returns_an_empty_page_after_a_bounded_amount_of_work() {
 async fn large_touches_are_replayed_after_a_crash_and_count_against_the_quota() {
     let mut node =
         Node::start("node1", &[RELAXED_TIMEOUTS, &["--quota-bytes=64MiB"]].concat()).await;
-    node.wait_until_ready().await;
     let (client, value) = (client(vec![node.url()]), vec![b'x'; 4 << 20]);
     client.put(b"large", value.clone(), Condition::None).await.unwrap();
     for _ in 0..6 {

@@ -81,7 +81,6 @@ async fn one_node_puts_gets_and_deletes() {
 #[tokio::test]
 async fn node_with_only_address_flags_becomes_ready() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.put("/kv?key=a&value=b", "").await.assert_ok();
 }
 

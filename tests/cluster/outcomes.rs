@@ -52,7 +52,6 @@ async fn overlapping_backups_all_succeed_and_leave_one_complete_file() {
 #[tokio::test]
 async fn script_fails_if_its_output_is_closed() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut shell = conuresh(&node, &[]).stdin(Stdio::piped()).stdout(writer).spawn().unwrap();

@@ -133,7 +133,6 @@ async fn wrong_secret_is_refused_via_seeds_and_join() {
 #[tokio::test]
 async fn connections_that_were_given_up_during_a_pause_are_not_taken_for_strangers() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     node.signal(Signal::STOP);
     for _ in 0..300 {
         drop(TcpStream::connect(node.raft_addr()).unwrap());

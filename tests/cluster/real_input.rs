@@ -165,7 +165,6 @@ async fn text_and_repository_round_trip_byte_for_byte() {
 #[tokio::test]
 async fn the_shell_puts_and_gets_the_files_of_this_repository() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let files = repository().into_iter().step_by(conure_harness::test_size(8, 1));
     let files: BTreeMap<_, _> = files.collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -13,7 +13,6 @@ async fn start_with_file(flag: &str) -> (Node, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
     fs::write(&file, OLD).unwrap();
     let node = Node::start("node1", &[&format!("{flag}={}", file.path().display())]).await;
-    node.wait_until_ready().await;
     (node, file)
 }
 

@@ -166,7 +166,6 @@ async fn roles_apply_on_every_node_until_user_is_removed() {
 #[ignore = "needs curl"]
 async fn rate_limit_applies_until_removed() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let ada = ShellUser::new();
     ada.run_ok(&node, "user add ada --admin").await;
     ada.run_ok(&node, "user rate ada --per-second 1").await;
@@ -188,7 +187,6 @@ async fn rate_limit_applies_until_removed() {
 async fn eventual_sync_refuses_unauthenticated_peers_when_users_exist() {
     for (flags, expected) in [(&[][..], "403"), (&[SECRET], "409")] {
         let mut node = Node::start("node1", &[flags, &["--eventual"]].concat()).await;
-        node.wait_until_ready().await;
         ShellUser::new().run_ok(&node, "user add ada --admin").await;
         let forged_sync_body = ["-d", "what a node would say"];
         assert_eq!(
@@ -242,7 +240,6 @@ async fn cluster_with_users_admits_nodes_and_survives_restart() {
 #[ignore = "needs curl"]
 async fn audit_log_records_admin_requests_and_abandoned_logins() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let ada = ShellUser::new();
     ada.run_ok(&node, "user add ada --admin").await;
     ada.run_ok(&node, "role set app --read app/").await;
@@ -265,7 +262,6 @@ async fn audit_log_records_admin_requests_and_abandoned_logins() {
 #[tokio::test]
 async fn audit_log_rate_limits_unauthenticated_requests() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     ShellUser::new().run_ok(&node, "user add ada --admin").await;
     let mut refused = 0;
     until("a summary of the suppressed lines", async || {

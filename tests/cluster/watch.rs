@@ -124,7 +124,6 @@ async fn open_stalled_watch(node: &Node) -> TcpStream {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn stalled_watcher_is_disconnected_and_others_continue() {
     let node = Node::start("node1", &[]).await;
-    node.wait_until_ready().await;
     let client = client(vec![node.url()]);
     let mut stalled = open_stalled_watch(&node).await;
     client.put(b"k", "first", Condition::None).await.unwrap();
@@ -225,7 +224,6 @@ fn key_for(n: u64) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_closes_watches_immediately() {
     let mut node = Node::start("node1", &["--set=timeouts.shutdown=10m"]).await;
-    node.wait_until_ready().await;
     let mut stream = open_stalled_watch(&node).await;
     let mut received = Vec::new();
     while !received.windows(4).any(|bytes| bytes == b"id: ") {

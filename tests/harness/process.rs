@@ -34,10 +34,16 @@ impl DerefMut for Node {
 }
 
 impl Node {
-    /// Starts a node with `flags` in addition to its name, directory and addresses, and waits until it responds.
+    /// Starts a node with `flags` in addition to its name, directory and addresses. Waits until it has founded its cluster or, if
+    /// the flags make it join one, until it responds.
     /// Unless the flags override them, it has `STABLE_TIMEOUTS`, under which only a fault changes the leader.
     pub async fn start(name: &str, flags: &[&str]) -> Node {
-        Node::start_process(new_process(name, flags)).await
+        const JOIN_FLAGS: [&str; 4] = ["--bootstrap=false", "--seeds", "--join", "--cluster="];
+        let node = Node::start_process(new_process(name, flags)).await;
+        if !flags.iter().any(|flag| JOIN_FLAGS.iter().any(|name| flag.starts_with(name))) {
+            node.wait_until_ready().await;
+        }
+        node
     }
 
     /// Starts a node limited to `max_fds` file descriptors, including sockets.

@@ -42,7 +42,6 @@ async fn raft_node_refuses_kvs_directory_under_any_name() {
 #[tokio::test]
 async fn kvs_node_refuses_raft_directory() {
     let raft = Node::start("node1", &[]).await;
-    raft.wait_until_ready().await;
     let nodes = KvsNodes::new(1);
     nodes.configure(1, 0, &format!("data_dir: {:?}", raft.data_dir()));
     let (succeeded, output) = conure_db(&nodes, "kvs node1.yaml").await;

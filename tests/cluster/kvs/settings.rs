@@ -193,7 +193,6 @@ async fn file_that_has_set_a_password_logs_in() {
     until_shell_prints(&dir, &nodes.address(1), "login ada --password-file password", "in as ada")
         .await;
     let raft = Node::start("node1", &["--root-password-file", file.to_str().unwrap()]).await;
-    raft.wait_until_ready().await;
     assert!(
         shell_at(&dir, &raft.url(), "login root --password-file password")
             .await
