@@ -45,7 +45,9 @@ COMMANDS = {
     "rust": [BIN / "examples/client_driver"],
 }
 
-Item = namedtuple("Item", "key value revision kind lease previous", defaults=["put", None, None])
+
+class Item(namedtuple("Item", "key value revision kind lease previous", defaults=["put", None, None])):
+    """Comparisons ignore `time_ms` and `user`."""
 
 
 class Failure(Exception):
@@ -56,7 +58,9 @@ def decode(it):
     if "key" not in it:
         return it
     key, value = b64decode(it["key"]), b64decode(it["value"])
-    return Item(key, value, it["revision"], it["kind"], it.get("lease") or None, it.get("previous"))
+    item = Item(key, value, it["revision"], it["kind"], it.get("lease") or None, it.get("previous"))
+    item.time_ms, item.user = it.get("timeMs"), it.get("user")
+    return item
 
 
 class Driver:

@@ -2,6 +2,7 @@
 
 import subprocess
 import threading
+import time
 
 import pytest
 
@@ -50,6 +51,24 @@ def test_tls_users_and_token_refresh(connect, library, secure, key):
         connect(library, urls, ca=ca, user=library, password="wrong").put(key)
     with fails("unreachable", "Unavailable"):
         connect(library, urls, token=ADMIN_TOKEN, timeout=0.5).get(key)
+
+
+def test_versions_have_a_time_and_a_user(connect, library, secure, key):
+    db, started = connect(library, [f"https://{secure[0].https}"], **secure.identity("ada")), time.time()
+    revision = db.put(key)
+    [stored] = db.read("scan", key)
+    db.delete(key)
+    for item in stored, *db.read("watch", key, revision=revision, count=2):
+        assert item.user == "ada" and started - 60 < item.time_ms / 1000 < time.time() + 60
+
+
+def test_exceeded_quota_is_final(connect, library, secure):
+    db = connect(library, [f"https://{secure[0].https}"], **secure.identity("ada"))
+    until(lambda: secure[0].call("PUT", f"/quotas?max_keys=1&prefix=full/{library}/", content=b""))
+    db.put(f"full/{library}/a".encode())
+    for op in "put", "append":
+        with fails("quota_exceeded"):
+            db.call(op, f"full/{library}/b".encode())
 
 
 def test_client_certificate(connect, library, secure, key):

@@ -92,6 +92,12 @@ def test_securing_and_a_slow_cluster(network):
         operator.check(block)
 
 
+def test_sharing(machines):
+    operator, _, _ = machines
+    for block in blocks("sharing"):
+        operator.check(block)
+
+
 @pytest.mark.long
 def test_replacing_a_node(machines):
     operator, [one, _, three], four = machines

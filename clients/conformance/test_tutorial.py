@@ -33,7 +33,7 @@ class Terminal:
         return until(lambda: re.search(pattern, self.tmux("capture-pane", "-p"), re.S))
 
     def wait_for_lines(self, lines):
-        self.wait_for("\n(.*\n)?".join(map(re.escape, lines)) + "\n")
+        self.wait_for("\n(.*\n)?".join(re.escape(line).replace(":…", r":\d+") for line in lines) + "\n")
 
     def enter(self, command):
         self.wait_for(r">\s*\Z")

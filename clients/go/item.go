@@ -15,6 +15,9 @@ type Item struct {
 	Lease                             string
 	// TTL is the time until the key expires, or 0. [Client.Get] and [Client.Touch] report it.
 	TTL time.Duration
+	// Time and User tell when its last write was made, and by whom. They are zero if the store has not recorded that.
+	Time time.Time
+	User string
 }
 
 // Text returns the value as a string.
@@ -23,7 +26,7 @@ func (i Item) Text() string { return string(i.Value) }
 // JSON decodes the value into v.
 func (i Item) JSON(v any) error { return json.Unmarshal(i.Value, v) }
 
-// Event is a change of a key. Unless it is a put, only Key and Revision are set.
+// Event is a change of a key. Unless it is a put, only Key, Revision, Time and User are set.
 type Event struct {
 	Item
 	Kind EventKind
@@ -49,6 +52,7 @@ const (
 // record is an item or a version in the HTTP API.
 type record struct {
 	Key, Value, Lease string
+	User              string
 	Kind              EventKind
 	Revision, Version uint64
 	Previous          *record
@@ -56,9 +60,14 @@ type record struct {
 	ValueBytes        []byte `json:"value_base64"`
 	ModRevision       uint64 `json:"mod_revision"`
 	CreateRevision    uint64 `json:"create_revision"`
+	TimeMs            int64  `json:"time_ms"`
 }
 
 func (r record) item() Item {
+	var written time.Time
+	if r.TimeMs != 0 {
+		written = time.UnixMilli(r.TimeMs)
+	}
 	return Item{
 		Key:            r.Key + string(r.KeyBytes),
 		Value:          append([]byte(r.Value), r.ValueBytes...),
@@ -66,6 +75,8 @@ func (r record) item() Item {
 		CreateRevision: r.CreateRevision,
 		Version:        r.Version,
 		Lease:          r.Lease,
+		Time:           written,
+		User:           r.User,
 	}
 }
 

@@ -138,6 +138,14 @@ groups:
           summary: "The store of {{ $labels.instance }} uses over 90% of its quota"
           description: "At the quota, puts fail with 507. Delete keys or raise quota_bytes."
 
+      - alert: ConurePrefixQuotaNearlyReached
+        expr: max by (job, prefix, resource) (conuredb_prefix_quota_used / conuredb_prefix_quota_limit) >= 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} uses 90% of its quota of {{ $labels.resource }}"
+          description: "At the quota, writes that grow this prefix fail with 409. Delete keys there, or raise it with conuresh quota set."
+
       - alert: ConureBackupBehind
         expr: conuredb_backup_state == 4
         for: 5m

@@ -36,7 +36,7 @@ use crate::actors::raft::context::DIVERGED;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
 use crate::storage::kv::terms::Terms;
-use crate::types::{Access, MemberAttributes, NodeId, Revision};
+use crate::types::{Access, MemberAttributes, NodeId, QuotaUse, Revision, TokenDetails, TokenHash};
 
 /// The time for which the periodic checks of other replicas reuse this node's test of its disks.
 const REPORT_REUSE: Duration = Duration::from_secs(4);
@@ -131,6 +131,15 @@ impl Diagnostics for NodeDiagnostics {
 
     fn member_attributes(&self) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError> {
         self.context.member_attributes()
+    }
+
+    fn prefix_quotas(&self) -> Arc<Vec<QuotaUse>> {
+        self.context.space.quota.prefixes.load_full()
+    }
+
+    fn token_details(&self) -> Result<BTreeMap<TokenHash, TokenDetails>, RequestError> {
+        let details = self.context.reader.snapshot().token_details();
+        details.map_err(|error| RequestError::Storage { detail: error.to_string() })
     }
 
     fn moved_to(&self) -> Option<String> {

@@ -255,6 +255,7 @@ impl PeriodicChecks {
             log::debug!("failed to update the member attributes, will retry: {error}");
         }
         shared.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
+        shared.admin.publish_quota().await;
         shared.admin.check_leader_reachable().await;
         self.replacement.run(&shared).await;
         self

@@ -20,6 +20,7 @@ pub(crate) mod snapshot;
 mod state;
 mod view;
 mod watch;
+mod write_phases;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +43,8 @@ pub use self::view::{
 pub use self::view::{
     LengthScan, Measurement, Usage, unless_cancelled, without_blocking, without_large_values,
 };
-pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
+pub use self::watch::{Batch, Change, Event, Feed, Watch, WatchStream, Watching};
+pub use self::write_phases::WritePhases;
 pub use super::admission::WriteQueue;
 pub use super::admission::{
     Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, Transit,

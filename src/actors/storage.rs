@@ -151,6 +151,7 @@ pub struct StorageActor {
     metrics: Arc<Metrics>,
     on_fatal: OnFatal,
     fatal_cause: FatalCause,
+    are_prefix_quotas_scheduled: bool,
 }
 
 impl StorageActor {
@@ -188,6 +189,7 @@ impl StorageActor {
             is_retry_scheduled: false,
             last_checkpoint_at: Instant::now(),
             last_checked_txn: 0,
+            are_prefix_quotas_scheduled: false,
             last_checked_dirty_bytes: 0,
             needs_burst_checkpoint: false,
             compacting: None,
@@ -256,7 +258,7 @@ impl StorageActor {
             usage.uncached_bytes = self.kv.uncached_bytes();
             usage.replay_time = replay_time;
         });
-        self.publish_quota_use(stats.live_bytes, self.space.quota.limit_bytes());
+        self.publish_quota(stats.live_bytes);
         self.space.note_growth(stats.growth_bytes);
     }
 
@@ -286,6 +288,7 @@ impl Actor for StorageActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_maintenance(ctx);
+        self.schedule_prefix_quotas(ctx);
         self.begin_cold_period();
         self.publish_disk_requests();
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());

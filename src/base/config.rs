@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use self::value::parse_size;
 pub use conure_client::addr::{AddrError, HostPort, HttpAddr, mask_credentials};
 
 pub use crate::logs::{Audit, LogFormat};

@@ -45,6 +45,8 @@ pub enum HealthCode {
     NotAMember,
     OldClusterRunning,
     OpenAccess,
+    PrefixQuotaNear,
+    QuotaMismatch,
     QuotaNear,
     QuotaReached,
     ReadOnly,

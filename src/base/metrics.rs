@@ -5,8 +5,8 @@
 //! thread-safe.
 //!
 //! Label values are fixed at compile time, so that no client can grow the registry: a request is labelled with its
-//! route, never its path. The only exception is peer names, which an operator chooses and which are cleared when the
-//! membership changes.
+//! route, never its path. The exceptions are names that an operator chooses: those of peers, which are cleared when the
+//! membership changes, and those of users and prefixes (`tenants`).
 //!
 //! This module reads no clock and no file. Callers measure durations with tokio's clock, so a simulated node measures
 //! simulated time, and process statistics come from the sampler set with [`Metrics::sample_by`].
@@ -27,6 +27,7 @@ mod memory;
 mod peers;
 mod process;
 mod tasks;
+mod tenants;
 mod traffic;
 
 use std::fmt;
@@ -51,6 +52,7 @@ use self::process::ProcessMetrics;
 pub use self::process::Sample;
 use self::tasks::Tasks;
 pub use self::tasks::{Task, TaskKind};
+pub use self::tenants::{RefusalReason, TenantSeries, UserCounters, UserMetrics};
 pub use self::traffic::PeerTraffic;
 use self::traffic::Traffic;
 
@@ -78,6 +80,7 @@ macro_rules! metrics {
             pub disk: DiskMetrics,
             pub memory: MemoryMetrics,
             pub traffic: Traffic,
+            pub users: UserMetrics,
             /// The terms in which a leader became known.
             pub leaders_seen: kinds::Counter,
             $(#[doc = $help] pub $field: kinds::type_of!($kind),)*
@@ -98,6 +101,7 @@ macro_rules! metrics {
                     disk: DiskMetrics::new(add),
                     memory: MemoryMetrics::new(add),
                     traffic: Traffic::default(),
+                    users: UserMetrics::default(),
                     leaders_seen: kinds::Counter::default(),
                     $($field: kinds::$kind(add, $name, $help),)*
                     process: ProcessMetrics::new(add, &mut process_registry),
@@ -258,15 +262,20 @@ impl Metrics {
         self.http.reject(limit);
     }
 
-    /// Encodes the response body of `/metrics`.
+    /// Encodes the series that name no user and no prefix.
     pub fn encode(&self) -> Result<String, fmt::Error> {
-        let (mut text, _) = self.encode_own()?;
+        self.encode_with(None)
+    }
+
+    /// Encodes the response body of `/metrics`.
+    pub fn encode_with(&self, tenants: Option<TenantSeries>) -> Result<String, fmt::Error> {
+        let (mut text, _) = self.encode_own(tenants)?;
         encode_eof(&mut text)?;
         Ok(text)
     }
 
     /// Encodes the metrics without the end marker, and returns them with the process statistics.
-    fn encode_own(&self) -> Result<(String, Sample), fmt::Error> {
+    fn encode_own(&self, tenants: Option<TenantSeries>) -> Result<(String, Sample), fmt::Error> {
         let sample = self.sampler.get().map(|sampler| sampler());
         if let Some(sample) = &sample {
             self.process.update(sample);
@@ -274,6 +283,11 @@ impl Metrics {
         let mut text = String::new();
         encode_registry(&mut text, &self.registry)?;
         encode_registry(&mut text, &self.process_registry)?;
+        if let Some(tenants) = tenants {
+            let mut registry = Registry::default();
+            registry.register_collector(Box::new(tenants));
+            encode_registry(&mut text, &registry)?;
+        }
         Ok((text, sample.unwrap_or_default()))
     }
 }

@@ -333,6 +333,8 @@ pub(crate) fn from_rejected_write(outcome: Outcome) -> Status {
     match outcome {
         Outcome::NoLease(_) => EtcdError::LeaseNotFound.into(),
         Outcome::LeaseLimit(limit) => prefixed_status(Code::ResourceExhausted, limit),
+        // Some clients retry `ResourceExhausted`, and others take it for the alarm NOSPACE.
+        Outcome::QuotaExceeded(exceeded) => failed_precondition(exceeded),
         Outcome::AccessRefused(refusal) => from_access_refusal(refusal),
         Outcome::NotOwner(_) => EtcdError::PermissionDenied.into(),
         Outcome::PartRefused(PartRefusal::NoKey) => EtcdError::KeyNotFound.into(),

@@ -25,6 +25,7 @@ pub(crate) mod rates;
 pub(crate) mod startup;
 mod token_cache;
 mod token_origin;
+pub(crate) mod token_use;
 pub(crate) mod tokens;
 mod view;
 
@@ -32,7 +33,7 @@ use std::sync::Arc;
 
 use super::refusal::Refusal;
 use super::{Frontend, trace};
-use crate::metrics::Limit;
+use crate::metrics::{Limit, RefusalReason};
 use crate::types::{
     Access, AccessChange, AuthorizedOperation, Caller, KeyRange, Operation, RequestId, TxnPart,
 };
@@ -154,7 +155,8 @@ fn check_rate(permissions: &Permissions, state: &Frontend) -> Result<(), Refusal
     if state.rate_limiter.admit(user, rate) {
         return Ok(());
     }
-    state.metrics.limit_reached(Limit::Rate);
+    state.metrics.limit_reached_by(Limit::Rate, user);
+    trace::record_refusal(RefusalReason::Rate);
     let how = if state.has_users_file() { "in the users file" } else { "with `user rate`" };
     Err(Refusal::Overloaded(format!(
         "user {user} exceeded the rate limit of {rate} requests per second per node; try again later, or ask \
@@ -234,6 +236,13 @@ pub(crate) fn check_txn(state: &Frontend, part: &TxnPart) -> Result<(), RequestE
     let plan = part.plan();
     trace::record_write("txn", Some(&plan));
     Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_plan(&plan))
+}
+
+/// Returns the name of the caller, if it is a user who may hold only a share of what all users need.
+pub(crate) fn user_with_share() -> Option<Box<str>> {
+    let permissions = trace::permissions().filter(|it| !it.granted().is_admin)?;
+    let Principal::User(name) = &permissions.caller().who else { return None };
+    Some(name.as_str().into())
 }
 
 /// Checks that the caller is an admin.

@@ -24,7 +24,7 @@ use super::request_key::RequestKey;
 use super::top::{OpenRequest, Registration};
 use super::trace::{self, RequestContext};
 use crate::logs::{AUDIT, Audit};
-use crate::metrics::InFlight;
+use crate::metrics::{InFlight, RefusalReason};
 use crate::sync::Mutex;
 use crate::types::MAX_ACCOUNT_NAME_BYTES;
 
@@ -117,8 +117,9 @@ struct FinishedRequest<'a> {
 }
 
 impl FinishedRequest<'_> {
-    /// Writes the request to each log that applies to it.
+    /// Counts the request for its user, and writes it to each log that applies to it.
     fn log(&self, state: &Frontend) {
+        self.count_for_user(state);
         if self.is_audited(state.options.audit) {
             self.audit(state);
         }
@@ -136,6 +137,37 @@ impl FinishedRequest<'_> {
             }
             self.write_line(SLOW_TARGET, log::Level::Warn, "slow", state);
         }
+    }
+
+    fn count_for_user(&self, state: &Frontend) {
+        let context = self.request.context;
+        let Some(user) = context.user() else { return };
+        let refusal = match self.status {
+            ..400 => None,
+            _ if let Some(reason) = context.refusal.get() => Some(*reason),
+            403 => Some(RefusalReason::Permission),
+            429 => Some(RefusalReason::Overload),
+            _ => None,
+        };
+        state.metrics.users.with(user, |counters| {
+            counters.requests.inc();
+            counters.bytes.inc_by(context.bytes());
+            refusal.inspect(|reason| counters.count_refusal(*reason));
+        });
+    }
+
+    /// Formats where the time of a write went. The times at the leader are unknown if a forwarded write has failed.
+    fn write_times(&self) -> String {
+        let context = self.request.context;
+        let phases = context.write_phases.get();
+        let admission =
+            context.admission_time() + phases.map(|it| it.admission).unwrap_or_default();
+        let at_leader = phases.map(|it| {
+            let [sync, followers, apply] =
+                [it.sync, it.followers, it.apply].map(|it| it.as_millis());
+            format!(" sync_ms={sync} followers_ms={followers} apply_ms={apply}")
+        });
+        format!(" admission_ms={}{}", admission.as_millis(), at_leader.unwrap_or_default())
     }
 
     fn audit(&self, state: &Frontend) {
@@ -167,7 +199,10 @@ impl FinishedRequest<'_> {
             matches!(self.status, 401 | 403 | 421) || self.failed_login_user().is_some();
         let is_change = matches!(
             self.request.required,
-            RequiredPermission::Join | RequiredPermission::Operate | RequiredPermission::Backup
+            RequiredPermission::Join
+                | RequiredPermission::Operate
+                | RequiredPermission::Backup
+                | RequiredPermission::Admin
         ) || self.request.is_access_control;
         match audit {
             Audit::None => false,
@@ -191,11 +226,13 @@ impl FinishedRequest<'_> {
         };
         let about = self.request.context.subject.get().map(|about| format!(" about={about}"));
         let tried = self.failed_login_user().map(|name| format!(" tried={name}"));
+        let times = write.filter(|_| target == SLOW_TARGET).map(|_| self.write_times());
+        let result = write.and(self.request.context.write_result.get());
         log::log!(
             target: target,
             level,
             "{event} request_id={} method={} route={} {key_field}={} {key_field}_bytes={} status={} ms={} \
-             body_ms={} node_ms={} served_by={} client={client} user={}{}{}{}",
+             body_ms={} node_ms={}{} served_by={} client={client} user={}{}{}{}{}",
             self.request.context.id,
             self.request.method,
             self.request.route,
@@ -205,10 +242,12 @@ impl FinishedRequest<'_> {
             ms(self.elapsed),
             ms(self.request.context.body_time()),
             ms(self.request.context.node_time()),
+            times.unwrap_or_default(),
             state.options.node_name,
             LogField::sanitize(self.request.context.caller().who.name()),
             about.unwrap_or_default(),
             tried.unwrap_or_default(),
+            result.map(ToString::to_string).unwrap_or_default(),
             // The keys come last, because log collectors truncate long lines.
             write.map(ToString::to_string).unwrap_or_default(),
             key_field = self.request.key_field,

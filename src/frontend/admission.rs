@@ -13,7 +13,7 @@
 //! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
 //!
 //! Connections, streams and watches share a budget of memory (`clients`). It also takes over the memory of slow transfers
-//! (`slow_clients`).
+//! (`slow_clients`). One user gets only a share of the watches and the streams (`user_shares`).
 //!
 //! Traffic between the members of an eventually consistent store also has its own budget, so that members and clients
 //! cannot starve each other.
@@ -23,6 +23,7 @@ mod byte_budget;
 mod clients;
 mod slow_clients;
 mod unsent;
+mod user_shares;
 mod waiting_room;
 
 use std::sync::Arc;
@@ -36,14 +37,15 @@ pub(crate) use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
 pub(crate) use self::slow_clients::{NoRoom, Pace, SlowClients, Transfer};
 pub(crate) use self::unsent::{MAX_UNMONITORED_BYTES, ResponseMemory, TooSlow, Unsent};
+use self::user_shares::{Amount, UserShare, UserShares};
 pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;
 use super::reads::LongScans;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
-use super::trace;
+use super::{access_control, trace};
 use crate::memory::{Charge, MemoryPlan};
-use crate::metrics::{Limit, Metrics};
+use crate::metrics::{Limit, Metrics, RefusalReason};
 
 /// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value. The reserve
 /// of read permits has the same proportion.
@@ -66,7 +68,13 @@ pub(crate) type Permit = OwnedSemaphorePermit;
 /// The slot and the memory of one watch, released on drop.
 pub(crate) struct WatchPermit {
     _slot: Permit,
+    _memory: StreamPermit,
+}
+
+/// The memory of one stream, released on drop.
+pub(crate) struct StreamPermit {
     _memory: Charge,
+    _share: Option<UserShare>,
 }
 
 /// The permits and the byte budget of one server, shared by its workers.
@@ -77,6 +85,7 @@ pub(crate) struct Admission {
     pub(super) long_scans: Arc<LongScans>,
     admin: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
+    user_shares: UserShares,
     backups: Arc<Semaphore>,
     auth_reads: Arc<Semaphore>,
     pub(crate) clients: ClientMemory,
@@ -111,6 +120,7 @@ impl Admission {
             long_scans: Arc::default(),
             admin: permits(MAX_INFLIGHT_ADMIN),
             watchers: permits(options.limits.max_watchers),
+            user_shares: UserShares::default(),
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
             bytes: byte_budget(budget_bytes, reserve_bytes),
@@ -169,13 +179,36 @@ impl Admission {
     /// Like [`Admission::watcher`], for a watch whose range has bounds of `key_bytes` in total.
     pub(crate) fn watcher_of(&self, key_bytes: usize) -> Result<WatchPermit, Refusal> {
         let _slot = self.permit(&self.watchers, Limit::Watchers)?;
-        let _memory = self.clients.subscribe(Subscription::Watch { key_bytes }, &self.metrics)?;
+        let _memory = self.stream(Subscription::Watch { key_bytes })?;
         Ok(WatchPermit { _slot, _memory })
     }
 
     /// Takes the memory of a streaming call of the etcd API.
-    pub(crate) fn stream(&self, kind: Subscription) -> Result<Charge, Refusal> {
-        self.clients.subscribe(kind, &self.metrics)
+    pub(crate) fn stream(&self, kind: Subscription) -> Result<StreamPermit, Refusal> {
+        let share = access_control::user_with_share().map(|user| self.share(&user, kind));
+        Ok(StreamPermit {
+            _share: share.transpose()?,
+            _memory: self.clients.subscribe(kind, &self.metrics)?,
+        })
+    }
+
+    fn share(&self, user: &str, kind: Subscription) -> Result<UserShare, Refusal> {
+        let (len_bytes, max_bytes) = self.clients.cost_of(kind);
+        let watches = matches!(kind, Subscription::Watch { .. }).into();
+        let free = Amount {
+            // A watch has taken its slot already.
+            watches: self.watchers.available_permits() as u64 + 1,
+            bytes: max_bytes.saturating_sub(self.clients.pool.used_bytes()) as u64,
+        };
+        let amount = Amount { watches, bytes: len_bytes as u64 };
+        self.user_shares.take(user, amount, free).ok_or_else(|| {
+            self.metrics.limit_reached_by(Limit::UserShare, user);
+            trace::record_refusal(RefusalReason::Quota);
+            Refusal::Overloaded(format!(
+                "user {user} holds most of this node's watches or streams, and the rest is kept for others; close some, or use \
+                 another member"
+            ))
+        })
     }
 
     /// Acquires a permit for the duration of a backup transfer.

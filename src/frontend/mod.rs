@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::logs::RejectionLog;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, TenantSeries};
 pub use access_control::Permissions;
 use access_control::extensions::ExtensionQueue;
 #[doc(hidden)]
@@ -56,6 +56,7 @@ use access_control::passwords::Passwords;
 #[doc(hidden)]
 pub use access_control::passwords::{MIN_PASSWORD_CHARS, hash_password};
 use access_control::rates::RateLimiter;
+use access_control::token_use::TokenUses;
 use access_control::tokens::SigningKeys;
 use access_log::LineLimiter;
 use admission::{Admission, ClientMemory};
@@ -86,6 +87,7 @@ pub struct Frontend {
     pub(crate) passwords: Passwords,
     signing_keys: SigningKeys,
     token_extensions: Arc<ExtensionQueue>,
+    token_uses: Arc<TokenUses>,
     rate_limiter: Arc<RateLimiter>,
     /// Whether users and roles were confirmed to be current since startup ([`access_control::startup`]).
     has_caught_up: AtomicBool,
@@ -110,6 +112,7 @@ impl Frontend {
             passwords: Passwords::new(security.random.next_u128()),
             signing_keys: SigningKeys::default(),
             token_extensions: Arc::default(),
+            token_uses: Arc::default(),
             rate_limiter,
             security,
             has_caught_up: AtomicBool::new(false),
@@ -135,6 +138,13 @@ impl Frontend {
             Users::OfCluster(cluster) => Some(&cluster.gateway),
             Users::OfStore | Users::OfFile(_) => None,
         }
+    }
+
+    /// Returns the metrics that name users and prefixes.
+    pub(crate) fn tenant_series(&self) -> TenantSeries {
+        let access = self.security.access();
+        self.metrics.users.retain(|name| access.users.contains_key(name));
+        self.metrics.users.series_with(self.gateway.diagnostics.prefix_quotas())
     }
 
     /// Returns whether the rules in `security` are those of a users file, and not those of the store.

@@ -20,13 +20,14 @@ use super::refusal::Refusal;
 use super::{Frontend, eventual, trace};
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
 use crate::health_code::HealthCode;
-use crate::metrics::Limit;
-use crate::types::{AccessRefusal, LeaseLimit, Operation, Outcome, RequestId};
+use crate::metrics::{Limit, RefusalReason};
+use crate::types::{AccessRefusal, LeaseLimit, Level, Operation, Outcome, RequestId};
 use conure_node::actors::messages::diagnostics::Depth;
 use conure_node::actors::messages::replica::{GetLives, OriginHistory};
 use conure_node::actors::messages::{
     Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Origin,
     Read, ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
+    WritePhases,
 };
 
 /// The extra time that the node gets to respond after a message's timeout.
@@ -122,11 +123,11 @@ pub(crate) async fn write(
     let (abandoned, is_ordered) = (&state.gateway.write_queue.abandoned, !operation.is_renewal());
     let earlier = abandoned.until_settled(trace::connection()).filter(|_| is_ordered);
     if let Some(settled) = earlier.map(|settled| Box::pin(timeout_at(deadline, settled))) {
-        trace::time_node_call(settled).await.map_err(|_| explain_unsettled_write(state))?;
+        trace::time_admission(settled).await.map_err(|_| explain_unsettled_write(state))?;
     }
     let entering =
         state.gateway.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
-    let permit = trace::time_node_call(entering).await;
+    let permit = trace::time_admission(entering).await;
     let permit = permit.map_err(|NoPermit| explain_missing_permit(state))?;
     let time_left = deadline.saturating_duration_since(Instant::now());
     let timeout = state.options.timeouts.write.min(time_left);
@@ -149,12 +150,14 @@ pub(crate) async fn write(
         let origin = origin.unwrap_or_else(|| Origin::permanent(trace::connection()));
         let response = state.gateway.write.send_from(origin, message);
         drop(pass);
-        let (outcome, returned) = wait(response, timeout, held, outcome_unknown).await?;
+        let (result, phases) =
+            WritePhases::collect(wait(response, timeout, held, outcome_unknown)).await;
+        phases.inspect(|phases| trace::record_write_phases(*phases));
+        let (outcome, returned) = result?;
         held = returned;
-        if let Some(limit) = exceeded_limit(&outcome) {
-            state.metrics.limit_reached(limit);
-        }
+        report_limit(&outcome, state);
         if outcome != Outcome::Outdated {
+            trace::record_outcome(&outcome);
             return Ok((outcome, held.1));
         }
         // The state machine rejected the write because the auth epoch has changed. Wait until this node has applied
@@ -198,16 +201,35 @@ fn explain_missing_permit(state: &Frontend) -> Refusal {
     RequestError::NoLeader { reason: "earlier writes are still waiting for one".into() }.into()
 }
 
-/// Returns the limit because of which the state machine refused a write.
-fn exceeded_limit(outcome: &Outcome) -> Option<Limit> {
+/// Reports the limit because of which the state machine refused a write, if it did.
+fn report_limit(outcome: &Outcome, state: &Frontend) {
+    let metrics = &state.metrics;
     match outcome {
-        Outcome::LeaseLimit(LeaseLimit::Leases) => Some(Limit::Leases),
-        Outcome::LeaseLimit(LeaseLimit::Keys(_)) => Some(Limit::LeaseKeys),
+        Outcome::LeaseLimit(LeaseLimit::Leases) => metrics.limit_reached(Limit::Leases),
+        Outcome::LeaseLimit(LeaseLimit::Keys(_)) => metrics.limit_reached(Limit::LeaseKeys),
+        Outcome::LeaseLimit(LeaseLimit::Share) => {
+            trace::record_refusal(RefusalReason::Quota);
+            metrics.limit_reached_by(Limit::UserShare, trace::caller().who.name());
+        }
         Outcome::AccessRefused(
             AccessRefusal::TooMany | AccessRefusal::TooManyRanges | AccessRefusal::TooLarge,
-        ) => Some(Limit::Accounts),
-        _ => None,
+        ) => metrics.limit_reached(Limit::Accounts),
+        _ => {}
     }
+}
+
+/// Refuses a `feature` that needs a protocol level which the cluster has not reached.
+pub(crate) async fn require_level(
+    level: Level,
+    feature: &str,
+    state: &Frontend,
+) -> Result<(), Refusal> {
+    if status(state).await?.level < level {
+        catch_up(state).await?;
+    }
+    let detail = || format!("{feature} need release 0.9 on all members; finish the upgrade");
+    (status(state).await?.level >= level)
+        .ok_or_else(|| RequestError::Refused { detail: detail() }.into())
 }
 
 /// Logs how to reverse a range delete that took `revision`.

@@ -73,7 +73,8 @@ pub(crate) fn count_stream(
     state: &Frontend,
 ) -> StreamLoad {
     let busy_since = (kind == StreamKind::Transfer).then(Instant::now);
-    state.sampler.register_stream(OpenRequest { context, busy_since, names_key: true })
+    let user = context.user().map(|user| state.metrics.users.with(user, Arc::clone));
+    state.sampler.register_stream(OpenRequest { context, busy_since, names_key: true }, user)
 }
 
 /// Samples the requests of all members at the same time, and adds them up.

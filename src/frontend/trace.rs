@@ -19,9 +19,10 @@ use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions,
 use super::access_log::LogField;
 use super::reads::Scan;
 use super::request_key::RequestKey;
-use super::write_summary::WriteSummary;
-use crate::types::Plan;
-use conure_node::actors::messages::{ClientId, ConnectionId};
+use super::write_summary::{WriteResult, WriteSummary};
+use crate::metrics::RefusalReason;
+use crate::types::{Outcome, Plan};
+use conure_node::actors::messages::{ClientId, ConnectionId, WritePhases};
 
 /// The maximum length of a client-supplied request id.
 const MAX_ID_BYTES: usize = 128;
@@ -58,6 +59,8 @@ pub(crate) struct RequestContext {
     pub(super) client: Option<SocketAddr>,
     body: PhaseTime,
     node: PhaseTime,
+    /// The time for which writes have waited for their turn at this node.
+    admission: PhaseTime,
     sampling: PhaseTime,
     /// The size of the request and its response, as far as it is known.
     bytes: AtomicU64,
@@ -73,6 +76,11 @@ pub(crate) struct RequestContext {
     pub key: OnceLock<RequestKey>,
     /// For the log and `top`: the first write of the request, or its read-only transaction.
     pub(super) write: OnceLock<WriteSummary>,
+    /// For the log: what that write did, and where its time went.
+    pub(super) write_result: OnceLock<WriteResult>,
+    pub(super) write_phases: OnceLock<WritePhases>,
+    /// For the metrics: the reason for a refusal, if its status does not tell.
+    pub(super) refusal: OnceLock<RefusalReason>,
     scan: OnceLock<Arc<Scan>>,
 }
 
@@ -105,6 +113,7 @@ impl RequestContext {
             client,
             body: PhaseTime::default(),
             node: PhaseTime::default(),
+            admission: PhaseTime::default(),
             sampling: PhaseTime::default(),
             bytes: AtomicU64::new(0),
             requires_member: AtomicBool::new(false),
@@ -115,6 +124,9 @@ impl RequestContext {
             login_user: OnceLock::new(),
             key: OnceLock::new(),
             write: OnceLock::new(),
+            write_result: OnceLock::new(),
+            write_phases: OnceLock::new(),
+            refusal: OnceLock::new(),
             scan: OnceLock::new(),
         })
     }
@@ -126,7 +138,17 @@ impl RequestContext {
 
     /// Returns the time spent waiting for the node.
     pub(crate) fn node_time(&self) -> Duration {
-        self.node.total()
+        self.node.total() + self.admission.total()
+    }
+
+    pub(super) fn admission_time(&self) -> Duration {
+        self.admission.total()
+    }
+
+    /// Returns the name of the caller, if it is authenticated.
+    pub(super) fn user(&self) -> Option<&str> {
+        let principal = &self.caller.get()?.caller().who;
+        (*principal != Principal::Unauthenticated).then(|| principal.name())
     }
 
     /// Returns the time spent on a sample for `top`, which is no latency.
@@ -241,6 +263,22 @@ pub(crate) fn record_write(action: &'static str, plan: Option<&Plan<'_>>) {
     let _ = CURRENT.try_with(|context| context.write.set(WriteSummary::new(action, plan)).is_ok());
 }
 
+/// Records what a write did.
+pub(crate) fn record_outcome(outcome: &Outcome) {
+    let _ = CURRENT.try_with(|context| context.write_result.set(WriteResult::of(outcome)));
+    if let Outcome::QuotaExceeded(_) = outcome {
+        record_refusal(RefusalReason::Quota);
+    }
+}
+
+pub(super) fn record_write_phases(phases: WritePhases) {
+    let _ = CURRENT.try_with(|context| context.write_phases.set(phases));
+}
+
+pub(super) fn record_refusal(reason: RefusalReason) {
+    let _ = CURRENT.try_with(|context| context.refusal.set(reason));
+}
+
 /// Records the key of the request, or the start of its range.
 pub(crate) fn record_key(key: &Bytes) {
     let _ = CURRENT.try_with(|context| context.key.set(RequestKey::Raw(key.clone())).is_ok());
@@ -269,6 +307,11 @@ pub(crate) fn caller() -> Arc<AuthenticatedCaller> {
 /// Awaits a call to the node, and adds the wait to the request's node time.
 pub(crate) async fn time_node_call<F: Future>(call: F) -> F::Output {
     timed(call, |context| &context.node).await
+}
+
+/// Awaits the turn of a write, and adds the wait to the request's admission time.
+pub(super) async fn time_admission<F: Future>(turn: F) -> F::Output {
+    timed(turn, |context| &context.admission).await
 }
 
 /// Awaits the request's body, and adds the wait to its body time.

@@ -1,9 +1,9 @@
-//! The action and the keys of a write, for the request logs.
+//! The action, the keys and the result of a write, for the request logs.
 
 use std::fmt;
 
 use super::access_log::LogField;
-use crate::types::{Key, KeyRange, Keys, Plan};
+use crate::types::{Key, KeyRange, Keys, Outcome, Plan, Revision, TxnResult};
 
 /// The keys that a line lists as read, and as written: enough for the three lists of a transaction at their default limit.
 const MAX_LISTED_KEYS: usize = 3 * 128;
@@ -62,6 +62,67 @@ impl fmt::Display for WriteSummary {
             write!(f, " keys_omitted={}", self.omitted)?;
         }
         Ok(())
+    }
+}
+
+/// What a write did.
+pub(crate) struct WriteResult {
+    outcome: &'static str,
+    /// The revision of the keys that it changed, if any.
+    revision: Option<Revision>,
+    /// Whether the comparisons of a transaction held.
+    succeeded: Option<bool>,
+}
+
+impl WriteResult {
+    pub(crate) fn of(outcome: &Outcome) -> WriteResult {
+        let without_keys = |outcome| WriteResult { outcome, revision: None, succeeded: None };
+        let of_keys = |is_written: bool, revision, succeeded| WriteResult {
+            outcome: match (is_written, succeeded) {
+                (true, _) => "written",
+                (false, Some(false)) => "condition_failed",
+                (false, _) => "unchanged",
+            },
+            revision: is_written.then_some(revision),
+            succeeded,
+        };
+        match outcome {
+            Outcome::Stamped { outcome, .. } => WriteResult::of(outcome),
+            Outcome::Put { revision, .. } => of_keys(true, *revision, None),
+            Outcome::Modified(modified) => of_keys(true, modified.record.mod_revision, None),
+            Outcome::Deleted { count, revision } | Outcome::PartlyDeleted { count, revision } => {
+                of_keys(*count > 0, *revision, None)
+            }
+            Outcome::Txn { succeeded, revision, results } => {
+                let is_write = |result: &TxnResult| match result {
+                    TxnResult::Put { .. } | TxnResult::Added { .. } => true,
+                    TxnResult::Deleted { count } => *count > 0,
+                    TxnResult::Found { .. } | TxnResult::Forgotten => false,
+                };
+                of_keys(results.iter().any(is_write), *revision, Some(*succeeded))
+            }
+            Outcome::Nested(path) => {
+                let is_written = path.changed.iter().any(|count| *count > 0);
+                of_keys(is_written, path.before + 1, path.succeeded.first().copied())
+            }
+            Outcome::ConditionFailed { .. } => without_keys("condition_failed"),
+            Outcome::QuotaExceeded(_) => without_keys("quota_exceeded"),
+            Outcome::None
+            | Outcome::Lease(_)
+            | Outcome::Renewals(_)
+            | Outcome::Compacted { .. } => without_keys("done"),
+            Outcome::Superseded { .. } => without_keys("unknown"),
+            _ => without_keys("refused"),
+        }
+    }
+}
+
+/// Formats the fields, each after a space.
+impl fmt::Display for WriteResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " outcome={}", self.outcome)?;
+        self.revision.iter().try_for_each(|revision| write!(f, " revision={revision}"))?;
+        self.succeeded.iter().try_for_each(|succeeded| write!(f, " succeeded={succeeded}"))
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod compact;
 pub(crate) mod health;
 pub(crate) mod log_level;
 pub(crate) mod permissions;
+pub(crate) mod quotas;
 pub(crate) mod relay;
 pub(crate) mod top;
 pub(crate) mod users;

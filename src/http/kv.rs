@@ -19,6 +19,7 @@ use super::contract::parameters::{DELETE_KEY, ONE_KEY, PUT_KEY, Parameter, READ_
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
+use crate::api::item::text_or_base64;
 use crate::api::write::DeletedRange;
 use crate::frontend::eventual::{self, Claim};
 use crate::types::Record;
@@ -26,10 +27,10 @@ use conure_node::actors::messages::View;
 
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
-use super::{State, node, replay};
+use super::{State, node, replay, trace};
 use crate::api::write::{DeletedBatch, Written};
 use crate::types::{
-    Condition, Expiry, Key, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision,
+    Condition, Expiry, Key, Keys, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision,
 };
 
 /// `GET`: returns the value, or its record as JSON.
@@ -47,7 +48,7 @@ pub(crate) async fn get(
     }
     let condition = headers::if_match(request.headers())?;
     let absence = eventual::check(Claim::Absence, state);
-    let (view, _permit) = history::read(&params, request, state).await?;
+    let (view, _permit) = history::read(Keys::One(&key), &params, request, state).await?;
     let revision = view.view.revision();
     let representation = headers::negotiate_representation(request);
     let (record, hold) = read_record(&view.view, &key, representation, request, state).await?;
@@ -267,7 +268,7 @@ pub(crate) async fn execute_write(
     let Some(operation) = retry_operation else { return Err(problem) };
     let earlier_outcome =
         Box::pin(replay::stored_outcome(&problem, &operation, request, state)).await;
-    earlier_outcome.ok_or_else(|| problem.idempotent())
+    earlier_outcome.inspect(trace::record_outcome).ok_or_else(|| problem.idempotent())
 }
 
 /// Parses the key, from the path or the query, and the other parameters.
@@ -330,6 +331,15 @@ pub(crate) fn outcome_to_problem(outcome: Outcome) -> Problem {
             format!("lease {id} not found: it has expired, was revoked or was never granted; grant a new lease"),
         ),
         Outcome::LeaseLimit(limit) => Problem::new(Code::LeaseLimit, limit.to_string()),
+        Outcome::QuotaExceeded(exceeded) => {
+            let name = if str::from_utf8(&exceeded.prefix).is_ok() { "prefix" } else { "prefix_base64" };
+            let (text, base64) = text_or_base64(&exceeded.prefix);
+            Problem::new(Code::QuotaExceeded, exceeded.to_string())
+                .with(name, text.map(String::from).or(base64))
+                .with("resource", <&str>::from(exceeded.resource))
+                .with("used", exceeded.used)
+                .with("limit", exceeded.limit)
+        }
         Outcome::NotOwner(NotOwner(id)) => Problem::new(
             Code::Forbidden,
             format!(

@@ -11,7 +11,7 @@ pub(crate) mod ndjson;
 pub(crate) mod page;
 pub(crate) mod pins;
 mod search;
-mod usage;
+pub(crate) mod usage;
 
 use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
@@ -30,7 +30,7 @@ use super::protocol::target::{self, Params};
 use super::{State, access_control, node};
 use crate::api::write::{DeletedBatch, DeletedRange};
 use crate::frontend::node::log_range_delete;
-use crate::types::{Condition, KeyRange, Operation, Revision};
+use crate::types::{Condition, KeyRange, Keys, Operation, Revision};
 use conure_node::actors::messages::ReadView;
 use cursor::{Cursor, ScanPlan};
 use ndjson::NdjsonStream;
@@ -63,7 +63,9 @@ pub(crate) async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let (read, plan, fingerprint, permit) = match params.bytes("cursor") {
         None => {
             let plan = parse_plan(&params)?;
-            let (read, permit) = history::read_unrestricted(&params, request, state).await?;
+            let (read, permit) =
+                history::read_unrestricted(Keys::Range(&plan.range), &params, request, state)
+                    .await?;
             (read, plan, scan_fingerprint(&params), permit)
         }
         Some(token) => {
@@ -177,7 +179,7 @@ async fn count(
         }
     }
     let plan = parse_plan(params)?;
-    let (view, _permit) = history::read(params, request, state).await?;
+    let (view, _permit) = history::read(Keys::Range(&plan.range), params, request, state).await?;
     // `uncached` bypasses the page cache.
     let count =
         usage::measure(&state.reads, &view.view.uncached(), plan.range, false, deadline).await;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::{Duration, UNIX_EPOCH};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::columns::table;
 use super::command::access::Access;
@@ -11,10 +11,12 @@ use super::exit::Failure;
 use super::files::FileArg;
 use super::lexer::quote;
 use super::membership::needs_raft;
-use super::output::for_terminal_or_script;
+use super::output::{Output, for_terminal_or_script};
 use super::run::{Mode, Session};
 use super::{password, print, tokens};
-use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
+use crate::api::access::{
+    Access as AccessRules, Change, LoggedIn, Login, RangePermission, Role, Token, User,
+};
 use crate::client::Credentials;
 use crate::config::password_file::first_line;
 use crate::text::trimmed;
@@ -85,16 +87,46 @@ impl Session {
             Access::Tokens => {
                 let tokens = self.client.access().await?.tokens;
                 let row = |it: &Token| {
-                    vec![it.id.clone(), it.user.clone(), format_expiry(it.expires_at_ms)]
+                    let [created, used] = [it.created_at_ms, it.last_used_at_ms]
+                        .map(|ms| ms.map_or("-".to_owned(), format_expiry));
+                    let (expires, label) = (format_expiry(it.expires_at_ms), it.label.clone());
+                    vec![
+                        it.id.clone(),
+                        it.user.clone(),
+                        expires,
+                        created,
+                        used,
+                        label.unwrap_or_default(),
+                    ]
                 };
                 let rows: Vec<Vec<String>> = tokens.iter().map(row).collect();
-                self.print_result(|| table(&["TOKEN", "USER", "EXPIRES"], &rows), || json!(tokens))
+                let headings = ["TOKEN", "USER", "EXPIRES", "CREATED", "USED", "LABEL"];
+                self.print_result(|| table(&headings, &rows), || json!(tokens))
             }
-            Access::NewToken { user, ttl } => {
-                let issued = self.client.login(Some(&user), ttl).await?;
-                self.print_result(|| format!("{}\n", issued.token), || json!(issued))
+            Access::NewToken { user, ttl, label } => {
+                let issued = self.new_token(&user, ttl, label).await?;
+                self.print_token(&issued, json!(issued))
             }
         }
+    }
+
+    pub(super) async fn new_token(
+        &self,
+        user: &str,
+        ttl: Option<Duration>,
+        label: Option<String>,
+    ) -> Result<LoggedIn, Failure> {
+        let ttl = ttl.map(|ttl| format!("{}ms", ttl.as_millis()));
+        Ok(self.client.login_with(&Login { user: Some(user.to_owned()), ttl, label }).await?)
+    }
+
+    /// Prints `document` as JSON, or else only the token, so that a script can capture it. Its ID is then a note.
+    pub(super) fn print_token(&self, issued: &LoggedIn, document: Value) -> Result<(), Failure> {
+        if self.output != Output::Json {
+            let (id, expiry) = (&issued.token_id, format_expiry(issued.expires_at_ms));
+            print::note(&format!("token ID {id}, expires {expiry}"));
+        }
+        self.print_result(|| format!("{}\n", issued.token), || document)
     }
 
     async fn change(&self, change: Change) -> Result<(), Failure> {
@@ -314,7 +346,7 @@ struct Password {
     is_generated: bool,
 }
 
-/// Formats the expiry of a token in UTC.
+/// Formats a time of a token in UTC. 0 is never.
 fn format_expiry(expires_at_ms: u64) -> String {
     /// The start of the year 10000, which RFC 3339 cannot express.
     const YEAR_10000_MS: u64 = 253_402_300_800_000;

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod args;
 pub(crate) mod leases;
 pub(crate) mod parsers;
+pub(crate) mod teams;
 #[cfg(test)]
 mod tests;
 pub(crate) mod txn;
@@ -16,14 +17,15 @@ use glob::Pattern;
 use self::access::Access;
 use self::args::CommandArgs;
 pub(crate) use self::leases::Lease;
+use self::teams::{QuotaCommand, Team};
 use super::files::FileArg;
 use super::formats::writer::Writer;
 use super::import::ImportOptions;
 use super::lexer::{Word, escape};
 use super::spec::{self, Parser};
 use crate::api::top::{Grouping, Measure};
-use crate::client::{CopyOptions, Join, ReadOptions, Scan, Watch};
-use crate::types::{Condition, ExtendedTxn, Increment, Lifetime, Revision};
+use crate::client::{CopyOptions, Join, Moment, ReadOptions, Scan, Watch};
+use crate::types::{Condition, ExtendedTxn, Increment, Lifetime};
 
 /// The maximum number of items that `scan` or `history` lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub enum Command {
     Get {
         key: Vec<u8>,
         read: ReadOptions,
+        /// A time instead of the revision in `read`.
+        at: Option<String>,
         show: GetOutput,
     },
     Delete {
@@ -61,6 +65,7 @@ pub enum Command {
     /// Shows the size of a prefix and of its folders.
     Usage {
         scan: Scan,
+        at: Option<String>,
         delimiter: Vec<u8>,
         limit: Limit,
     },
@@ -69,18 +74,25 @@ pub enum Command {
         scan: Scan,
         limit: Limit,
         substring: Option<Vec<u8>>,
+        at: Option<String>,
+        /// Whether lines have the time and the user.
+        with_meta: bool,
     },
     /// Lists the versions of a key.
     History {
         key: Vec<u8>,
         read: ReadOptions,
+        at: Option<String>,
         limit: Limit,
+        with_meta: bool,
     },
-    /// Lists the differences between two revisions.
+    /// Lists the differences between two states.
     Diff {
         prefix: Vec<u8>,
-        from: Revision,
-        to: Revision,
+        from: Moment,
+        /// `None` is the current state.
+        to: Option<Moment>,
+        with_meta: bool,
     },
     /// Shows the remaining TTL of a key.
     TimeToLive {
@@ -107,9 +119,15 @@ pub enum Command {
         old: Vec<u8>,
         new: Vec<u8>,
     },
-    Watch(Watch),
+    Watch {
+        watch: Watch,
+        with_meta: bool,
+    },
     /// Prints the current keys, and then their changes.
-    WatchWithInitialKeys(Watch),
+    WatchWithInitialKeys {
+        watch: Watch,
+        with_meta: bool,
+    },
     Lease(Lease),
     /// Runs a program under a lock.
     Lock {
@@ -175,6 +193,8 @@ pub enum Command {
     /// Shows a node's log filter, or sets it if one is given.
     LogLevel(Option<String>),
     Access(Access),
+    Quota(QuotaCommand),
+    AddTeam(Team),
     Help(Option<&'static str>),
     Exit,
     /// Shows a live view of the members.
@@ -282,10 +302,11 @@ impl Command {
                 | Command::Usage { .. }
                 | Command::History { .. }
                 | Command::Diff { .. }
-                | Command::Watch(_)
-                | Command::WatchWithInitialKeys(_)
+                | Command::Watch { .. }
+                | Command::WatchWithInitialKeys { .. }
                 | Command::Observe { .. }
                 | Command::Lease(Lease::Show(_) | Lease::List)
+                | Command::Quota(QuotaCommand::List)
                 | Command::Top { .. }
                 | Command::TopBy(_)
         )

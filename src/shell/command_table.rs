@@ -6,7 +6,7 @@ mod health;
 mod maintenance;
 mod modify;
 
-use super::command::{access as access_parsers, leases, parsers, txn};
+use super::command::{access as access_parsers, leases, parsers, teams, txn};
 use super::spec::{Opt, Parser, Spec};
 
 const fn flag(name: &'static str, about: &'static str) -> Opt {
@@ -20,6 +20,9 @@ const fn option(name: &'static str, value: &'static str, about: &'static str) ->
 const IF_REVISION: Opt =
     option("--if-revision", "N", "only if the key was last modified at revision N");
 const REVISION: Opt = option("--revision", "N", "read the data as of revision N");
+const AT: Opt =
+    option("--at", "TIME", "read the data as of a time, such as 2026-12-24T09:30:00Z or '5m ago'");
+const META: Opt = flag("--meta", "also show when each version was written, and by whom");
 const LIMIT: Opt = option(
     "--limit",
     "N",
@@ -80,7 +83,11 @@ commands![
             options: &[
                 STALE,
                 REVISION,
-                flag("--meta", "print the key's revisions, version and size"),
+                AT,
+                flag(
+                    "--meta",
+                    "print the key's revisions, version and size, and when and by whom it was written"
+                ),
                 option("--out", "FILE", "write the value to a file"),
                 option("--prefix", "PREFIX", "list all keys with this prefix, like `scan`"),
             ],
@@ -89,6 +96,7 @@ commands![
                 "get greeting",
                 "get greeting --meta",
                 "get greeting --revision 7",
+                "get greeting --at '1h ago'",
                 "get logo.png --out logo.png",
             ],
         }
@@ -141,7 +149,9 @@ commands![
                 flag("--reverse", "list in descending key order"),
                 option("--start", "KEY", "start at this key (inclusive)"),
                 option("--end", "KEY", "stop at this key (exclusive)"),
+                META,
                 REVISION,
+                AT,
                 STALE,
             ],
             arguments: 0..=1,
@@ -208,7 +218,7 @@ commands![
             aliases: &[],
             usage: "history KEY",
             about: "list the versions of a key, newest first: revision, put or delete, value",
-            options: &[LIMIT, REVISION, STALE],
+            options: &[LIMIT, META, REVISION, AT, STALE],
             arguments: 1..=1,
             examples: &["history greeting", "history greeting --revision 40 --limit 3"],
         }
@@ -219,10 +229,10 @@ commands![
             name: "diff",
             aliases: &[],
             usage: "diff FROM TO [PREFIX]",
-            about: "list the changes between two revisions; - marks the old value and + the new one",
-            options: &[],
+            about: "list the changes between two revisions or times; - marks the old value and + the new one. With --meta, x marks a delete. TO may be `now`",
+            options: &[META],
             arguments: 2..=3,
-            examples: &["diff 40 42", "diff 40 42 user/"],
+            examples: &["diff 40 42", "diff 40 42 user/", "diff '1h ago' now user/ --meta"],
         }
     ),
     (
@@ -241,6 +251,7 @@ commands![
                 option("--from", "N", "start at revision N"),
                 flag("--initial", "print the current keys and a `synced` line first"),
                 flag("--prev", "also show the previous value"),
+                META,
             ],
             arguments: 0..=1,
             examples: &[
@@ -324,6 +335,8 @@ commands![
     (Parser::Args(access_parsers::user), access::USER),
     (Parser::Args(access_parsers::role), access::ROLE),
     (Parser::Args(access_parsers::token), access::TOKEN),
+    (Parser::Args(teams::quota), access::QUOTA),
+    (Parser::Args(teams::team), access::TEAM),
     (
         Parser::Args(parsers::help),
         Spec {

@@ -101,7 +101,8 @@ impl<'de> Visitor<'de> for DocumentVisitor {
                     fields.next_value::<IgnoredAny>()?;
                     nested_lines.get_or_insert_default();
                 }
-                "mod_revision" | "create_revision" | "version" | "flags" | "count" | "revision" => {
+                "mod_revision" | "create_revision" | "version" | "time_ms" | "user" | "flags"
+                | "count" | "revision" => {
                     fields.next_value::<IgnoredAny>()?;
                 }
                 _ => return Err(A::Error::unknown_field(&name, FIELDS)),
@@ -143,17 +144,24 @@ pub(crate) fn write(item: &Item, to: &mut Vec<u8>) {
     to.extend_from_slice(b"}\n");
 }
 
-/// Fast path of `write`: copies a line from the API without parsing it, and drops the revision fields at its end.
+/// Fast path of `write`: copies a line from the API without parsing it, and drops the revisions and the authorship at its end.
 /// Returns false and writes nothing unless the line ends with exactly those fields. Text inside a JSON string cannot be
 /// mistaken for them, because quotes are escaped there.
 pub(crate) fn copy(api_line: &[u8], to: &mut Vec<u8>) -> bool {
     const REVISION_FIELDS: [&[u8]; 3] =
         [b",\"mod_revision\":", b",\"create_revision\":", b",\"version\":"];
+    fn without_number<'a>(fields: &'a [u8], name: &&[u8]) -> Option<&'a [u8]> {
+        let colon = fields.iter().rposition(|byte| !byte.is_ascii_digit())?;
+        fields[..=colon].strip_suffix(*name)
+    }
+    fn without_user(fields: &[u8]) -> Option<&[u8]> {
+        let fields = fields.strip_suffix(b"\"")?;
+        fields[..fields.iter().rposition(|byte| *byte == b'"')?].strip_suffix(b",\"user\":")
+    }
     let stripped = api_line.strip_suffix(b"}").and_then(|fields| {
-        REVISION_FIELDS.iter().try_rfold(fields, |fields, name| {
-            let colon = fields.iter().rposition(|byte| !byte.is_ascii_digit())?;
-            fields[..=colon].strip_suffix(*name)
-        })
+        let fields = without_user(fields).unwrap_or(fields);
+        let fields = without_number(fields, &&b",\"time_ms\":"[..]).unwrap_or(fields);
+        REVISION_FIELDS.iter().try_rfold(fields, without_number)
     });
     let Some(stripped) = stripped else { return false };
     to.extend_from_slice(stripped);
@@ -255,7 +263,7 @@ mod tests {
         ) {
             let (key, value) = (Bytes::from(key), Some(Bytes::from(value)));
             let (create_revision, mod_revision, version) = (1, 2, 3);
-            let item = Item { key, value, create_revision, mod_revision, version, expires_at_ms, lease: None };
+            let item = Item { key, value, create_revision, mod_revision, version, expires_at_ms, ..Item::default() };
             let mut line = Vec::new();
             write(&item, &mut line);
             prop_assert!(line.ends_with(b"\n") && !line[..line.len() - 1].contains(&b'\n'));
@@ -269,11 +277,13 @@ mod tests {
             value in r#"(,"mod_revision":1|,"create_revision":1|,"version":1|["\\}é1])*"#,
             expires_at_ms in proptest::option::of(any::<u64>()),
             lease in proptest::option::of(any::<u64>()),
+            time_ms in proptest::option::of(any::<u64>()),
             [create_revision, mod_revision, version] in any::<[u64; 3]>(),
         ) {
             let (key, value) = (Bytes::from_static(b"\xff"), Some(Bytes::from(value)));
             let lease = lease.and_then(crate::types::LeaseId::new);
-            let item = Item { key, value, create_revision, mod_revision, version, expires_at_ms, lease };
+            let user = time_ms.map(|_| "shop".into());
+            let item = Item { key, value, create_revision, mod_revision, version, expires_at_ms, lease, time_ms, user };
             let (mut copied, mut written) = (Vec::new(), Vec::new());
             let is_permanent = expires_at_ms.is_none() && lease.is_none();
             if is_permanent {

@@ -51,6 +51,7 @@ impl Invocation {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly every action is built in")]
 pub enum Action {
     BuiltIn(Command),
     Extra {

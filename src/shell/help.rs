@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Move data", &["import", "export", "backup", "undo"]),
     ("Monitor", &["status", "doctor", "health", "top", "members"]),
     ("Operate", &["join", "remove", "transfer", "spare", "compact", "log-level", "standalone"]),
-    ("Control access", &["login", "logout", "whoami", "user", "role", "token"]),
+    ("Control access", &["login", "logout", "whoami", "user", "role", "token", "quota", "team"]),
     ("Use the shell", &["help", "exit"]),
 ];
 

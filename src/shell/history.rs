@@ -2,16 +2,17 @@
 //!
 //! A diff is a merge join of two scans, one at each revision, that omit the values. A key differs if its `mod_revision`
 //! differs, and only then are its values fetched, so the values of unchanged keys are never transferred. As in a text
-//! diff, `-` marks the old record and `+` the new one.
+//! diff, `-` marks the old record and `+` the new one. With `--meta`, a line marked `x` has the time and the user of a delete.
 
 use bytes::Bytes;
 use serde_json::json;
 
 use super::exit::Failure;
 use super::output::{Output, for_terminal_or_script};
+use super::print::LineStyle;
 use super::run::Session;
 use super::{json, print};
-use crate::client::{ClientError, Item, Items, ReadOptions, Scan};
+use crate::client::{ClientError, Item, Items, Moment, ReadOptions, Scan, Version};
 use crate::types::Revision;
 
 /// Page size for versions and for the keys of a diff.
@@ -24,6 +25,7 @@ impl Session {
         key: &[u8],
         mut read: ReadOptions,
         limit: usize,
+        style: LineStyle,
     ) -> Result<(), Failure> {
         let mut remaining = limit;
         let mut is_first = true;
@@ -33,13 +35,19 @@ impl Session {
             match self.output {
                 Output::Json => self.write_lines(versions.map(|version| json!(version)))?,
                 Output::Plain => {
-                    let line = |version| print::version(version, self.is_terminal);
+                    let line = |version| print::version(version, style);
                     self.write(versions.map(line).collect::<String>().as_bytes())?;
                 }
                 Output::Table => {
                     let rows: Vec<Vec<String>> = versions.map(print::version_cells).collect();
                     self.write_table(
-                        &["REVISION", for_terminal_or_script("KIND", "WHAT"), "VALUE"],
+                        &[
+                            "REVISION",
+                            for_terminal_or_script("KIND", "WHAT"),
+                            "TIME",
+                            "USER",
+                            "VALUE",
+                        ],
                         &rows,
                         is_first,
                     )?;
@@ -70,11 +78,13 @@ impl Session {
     pub(super) async fn diff(
         &self,
         prefix: Bytes,
-        from: Revision,
-        to: Revision,
+        from: Moment,
+        to: Option<Moment>,
+        style: LineStyle,
     ) -> Result<(), Failure> {
-        let mut before = RevisionCursor::new(self, &prefix, from).await?;
+        let mut before = RevisionCursor::new(self, &prefix, Some(from)).await?;
         let mut after = RevisionCursor::new(self, &prefix, to).await?;
+        let (from, to) = (before.revision, after.revision);
         loop {
             let (old, new) = match (&before.current, &after.current) {
                 (None, None) => return Ok(()),
@@ -91,18 +101,39 @@ impl Session {
                 continue;
             }
             let (old, new) = (self.with_value(old, from).await?, self.with_value(new, to).await?);
-            if self.output == Output::Json {
-                let key = old.as_ref().or(new.as_ref()).map(|item| item.key.clone());
-                let key = key.unwrap_or_default();
-                self.write_lines([json::change(&key, old.as_ref(), new.as_ref())])?;
+            let key =
+                old.as_ref().or(new.as_ref()).map(|item| item.key.clone()).unwrap_or_default();
+            let is_json = self.output == Output::Json;
+            let deletion = match new {
+                None if is_json || style.with_meta => self.last_version(&key, to).await?,
+                _ => None,
+            };
+            if is_json {
+                let mut document = json::change(&key, old.as_ref(), new.as_ref());
+                let of_put = new.map(|item| (item.time_ms, item.user));
+                let (time_ms, user) =
+                    of_put.or(deletion.map(|it| (it.time_ms, it.user))).unwrap_or_default();
+                (document["time_ms"], document["user"]) = (json!(time_ms), json!(user));
+                self.write_lines([document])?;
                 continue;
             }
-            for (sign, item) in [("-", old), ("+", new)] {
+            let deletion = deletion.map(|it| Item {
+                key,
+                time_ms: it.time_ms,
+                user: it.user,
+                ..Item::default()
+            });
+            for (sign, item) in [("-", old), ("+", new), ("x", deletion)] {
                 let Some(item) = item else { continue };
-                let line = print::item(&item, self.is_terminal);
-                self.write(format!("{sign}{line}").as_bytes())?;
+                self.write(format!("{sign}{}", print::item(&item, style)).as_bytes())?;
             }
         }
+    }
+
+    /// Fetches the last change of a key up to revision `at`.
+    async fn last_version(&self, key: &[u8], at: Revision) -> Result<Option<Version>, ClientError> {
+        let read = ReadOptions { revision: Some(at), ..ReadOptions::default() };
+        Ok(self.client.history(key, read, 1).await?.items.pop())
     }
 
     /// Fetches the value of a record at revision `at`.
@@ -122,20 +153,25 @@ impl Session {
 struct RevisionCursor {
     items: Items,
     current: Option<Item>,
+    revision: Revision,
 }
 
 impl RevisionCursor {
     async fn new(
         session: &Session,
         prefix: &Bytes,
-        at: Revision,
-    ) -> Result<RevisionCursor, ClientError> {
-        let read = ReadOptions { revision: Some(at), ..ReadOptions::default() };
+        moment: Option<Moment>,
+    ) -> Result<RevisionCursor, Failure> {
         let limit = Some(PAGE_ITEMS);
-        let scan = Scan { prefix: prefix.clone(), keys_only: true, limit, read, ..Scan::default() };
+        let mut scan = Scan { prefix: prefix.clone(), keys_only: true, limit, ..Scan::default() };
+        match moment {
+            Some(Moment::Revision(revision)) => scan.read.revision = Some(revision),
+            Some(Moment::At(time)) => scan = session.scan_at(scan, Some(time)).await?,
+            _ => {}
+        }
         let mut items = session.client.items(scan);
         let current = items.next().await?;
-        Ok(RevisionCursor { items, current })
+        Ok(RevisionCursor { revision: items.revision().unwrap_or_default(), items, current })
     }
 
     async fn advance(&mut self) -> Result<Option<Item>, ClientError> {

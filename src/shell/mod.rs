@@ -80,6 +80,7 @@ mod run;
 mod script;
 pub mod signals;
 mod spec;
+mod teams;
 pub mod tokens;
 mod top;
 mod txn;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
 use reedline::Color;
 
@@ -43,24 +44,59 @@ pub(crate) fn value(bytes: &[u8]) -> String {
     text
 }
 
+/// The form of a listing's lines.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LineStyle {
+    pub is_terminal: bool,
+    /// Whether the time and the user precede the value.
+    pub with_meta: bool,
+}
+
+impl LineStyle {
+    fn push_meta(self, line: &mut String, time_ms: Option<u64>, user: Option<&str>) {
+        if self.with_meta {
+            line.extend(meta_cells(time_ms, user).iter().flat_map(|cell| ["\t", cell]));
+        }
+    }
+}
+
+/// Returns the time and the user of a version, each a dash if it is unknown.
+fn meta_cells(time_ms: Option<u64>, user: Option<&str>) -> [String; 2] {
+    [time_ms.map(time), user.map(|user| escape(user.as_bytes()))]
+        .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+/// Formats a time in UTC, as `--at` takes it.
+fn time(unix_ms: u64) -> String {
+    /// RFC 3339 ends with the year 9999.
+    const MAX_MS: u64 = 253_402_300_799_999;
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_MS));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
 /// Formats a line of a scan. On a terminal, a long value is truncated and followed by its length.
-pub(crate) fn item(item: &Item, terminal: bool) -> String {
-    let mut line = escape(&item.key);
+pub(crate) fn item(item: &Item, style: LineStyle) -> String {
+    let (mut line, terminal) = (escape(&item.key), style.is_terminal);
+    style.push_meta(&mut line, item.time_ms, item.user.as_deref());
     push_value(&mut line, item.value.as_deref(), terminal);
     line.push('\n');
     line
 }
 
-/// Returns the cells of a scan row: the key, and the value if there is one.
-pub(crate) fn item_cells(item: &Item) -> Vec<String> {
+/// Returns the cells of a scan row: the key, the time and the user if wanted, and the value if there is one.
+pub(crate) fn item_cells(item: &Item, with_meta: bool) -> Vec<String> {
     let mut cells = vec![escape(&item.key)];
+    if with_meta {
+        cells.extend(meta_cells(item.time_ms, item.user.as_deref()));
+    }
     cells.extend(item.value.as_deref().map(cell));
     cells
 }
 
-/// Returns the cells of a history row: the revision, the kind of change, and the value if there is one.
+/// Returns the cells of a history row: the revision, the kind of change, its time and user, and the value if there is one.
 pub(crate) fn version_cells(version: &Version) -> Vec<String> {
     let mut cells = vec![version.revision.to_string(), version.kind.name().to_owned()];
+    cells.extend(meta_cells(version.time_ms, version.user.as_deref()));
     cells.extend(version.value.as_deref().map(cell));
     cells
 }
@@ -73,10 +109,11 @@ fn cell(value: &[u8]) -> String {
 }
 
 /// Formats a line of a history.
-pub(crate) fn version(version: &Version, terminal: bool) -> String {
+pub(crate) fn version(version: &Version, style: LineStyle) -> String {
     let kind = version.kind.name();
     let mut line = format!("{}\t{kind}", version.revision);
-    push_value(&mut line, version.value.as_deref(), terminal);
+    style.push_meta(&mut line, version.time_ms, version.user.as_deref());
+    push_value(&mut line, version.value.as_deref(), style.is_terminal);
     line.push('\n');
     line
 }
@@ -100,9 +137,10 @@ fn push_escaped(line: &mut String, value: &[u8], terminal: bool) {
 
 /// Formats a watch event: revision, kind of change, key, the value if there is one, and finally the previous value if
 /// it was requested.
-pub(crate) fn event(event: &Event, terminal: bool) -> String {
-    let Event { kind, item, previous } = event;
+pub(crate) fn event(event: &Event, style: LineStyle) -> String {
+    let (Event { kind, item, previous }, terminal) = (event, style.is_terminal);
     let mut line = format!("{}\t{}\t{}", item.mod_revision, kind.name(), escape(&item.key));
+    style.push_meta(&mut line, item.time_ms, item.user.as_deref());
     push_value(&mut line, item.value.as_deref(), terminal);
     if let Some(value) = previous.as_ref().and_then(|previous| previous.value.as_deref()) {
         line.push_str("\twas");
@@ -125,9 +163,15 @@ fn truncate(bytes: &[u8], max_bytes: usize) -> &[u8] {
 /// Formats the metadata of a key, for `get --meta`.
 pub(crate) fn record(item: &Item) -> String {
     let value = item.value.as_deref().unwrap_or_default();
-    let lease = item.lease.map(|id| format!("lease            {id}\n")).unwrap_or_default();
+    let optional = [
+        ("lease", item.lease.map(|id| id.to_string())),
+        ("time", item.time_ms.map(time)),
+        ("user", item.user.as_ref().map(|user| escape(user.as_bytes()))),
+    ];
+    let line = |(name, text): (&str, Option<String>)| Some(format!("{name:<17}{}\n", text?));
+    let optional = String::from_iter(optional.into_iter().filter_map(line));
     format!(
-        "key              {}\ncreate_revision  {}\nmod_revision     {}\nversion          {}\nbytes            {}\n{lease}",
+        "key              {}\ncreate_revision  {}\nmod_revision     {}\nversion          {}\nbytes            {}\n{optional}",
         escape(&item.key),
         item.create_revision,
         item.mod_revision,
@@ -376,18 +420,19 @@ mod tests {
         let item_with = |value: &[u8]| Item {
             key: "a\tb".into(),
             value: Some(value.to_vec().into()),
-            create_revision: 1,
-            mod_revision: 1,
-            version: 1,
-            expires_at_ms: None,
-            lease: None,
+            time_ms: Some(1_500),
+            ..Item::default()
         };
-        assert_eq!(item(&item_with(b"x\ny"), false), "a\\tb\tx\\ny\n");
+        let (plain, with_meta) =
+            (LineStyle::default(), LineStyle { with_meta: true, ..Default::default() });
+        let terminal = LineStyle { is_terminal: true, ..plain };
+        assert_eq!(item(&item_with(b"x"), with_meta), "a\\tb\t1970-01-01T00:00:01.500Z\t-\tx\n");
+        assert_eq!(item(&item_with(b"x\ny"), plain), "a\\tb\tx\\ny\n");
         assert_eq!(
-            item(&item_with(&[b'v'; 300]), true),
+            item(&item_with(&[b'v'; 300]), terminal),
             format!("a\\tb\t{}… (300 bytes)\n", "v".repeat(200))
         );
-        assert_eq!(item(&item_with(&[b'v'; 300]), false), format!("a\\tb\t{}\n", "v".repeat(300)));
-        assert_eq!(item(&Item { value: None, ..item_with(b"") }, true), "a\\tb\n");
+        assert_eq!(item(&item_with(&[b'v'; 300]), plain), format!("a\\tb\t{}\n", "v".repeat(300)));
+        assert_eq!(item(&Item { value: None, ..item_with(b"") }, terminal), "a\\tb\n");
     }
 }

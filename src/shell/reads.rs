@@ -10,6 +10,7 @@ use super::exit::Failure;
 use super::files::FileArg;
 use super::lexer::quote;
 use super::output::{Output, for_terminal_or_script};
+use super::print::LineStyle;
 use super::run::{Mode, Session};
 use super::{files, json, print, waiting};
 use crate::api::item::Entry;
@@ -31,6 +32,33 @@ impl Session {
             Limit::Default if self.is_terminal => SCREEN_ITEMS,
             Limit::Default => usize::MAX,
         }
+    }
+
+    pub(super) fn line_style(&self, with_meta: bool) -> LineStyle {
+        LineStyle { is_terminal: self.is_terminal, with_meta }
+    }
+
+    /// Makes a scan read the revision of a time, if one is given.
+    pub(super) async fn scan_at(
+        &self,
+        mut scan: Scan,
+        time: Option<String>,
+    ) -> Result<Scan, Failure> {
+        if let Some(time) = time {
+            scan.read.revision = Some(self.client.revision_at(&time, &scan).await?);
+        }
+        Ok(scan)
+    }
+
+    /// Works like [`Session::scan_at`] for the read of one key.
+    pub(super) async fn read_at(
+        &self,
+        key: &[u8],
+        read: ReadOptions,
+        time: Option<String>,
+    ) -> Result<ReadOptions, Failure> {
+        let (start, end) = (Some(key.to_vec().into()), Some([key, &[0]].concat().into()));
+        Ok(self.scan_at(Scan { start, end, read, ..Scan::default() }, time).await?.read)
     }
 
     pub(super) async fn get(
@@ -116,9 +144,12 @@ impl Session {
         mut scan: Scan,
         substring: Option<Vec<u8>>,
         limit: usize,
+        style: LineStyle,
     ) -> Result<(), Failure> {
         let mut remaining = limit;
-        let headings = if scan.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
+        let mut headings = vec!["KEY"];
+        headings.extend(style.with_meta.then_some(["TIME", "USER"]).into_iter().flatten());
+        headings.extend((!scan.keys_only).then_some("VALUE"));
         let mut is_first = true;
         loop {
             scan.limit = Some(remaining.min(PAGE_ITEMS));
@@ -135,13 +166,13 @@ impl Session {
             match self.output {
                 Output::Json => self.write_lines(items().map(|item| json!(item)))?,
                 Output::Plain => {
-                    let lines: String =
-                        items().map(|item| print::item(item, self.is_terminal)).collect();
+                    let lines: String = items().map(|item| print::item(item, style)).collect();
                     self.write(lines.as_bytes())?;
                 }
                 Output::Table => {
-                    let rows: Vec<Vec<String>> = items().map(print::item_cells).collect();
-                    self.write_table(headings, &rows, is_first)?;
+                    let rows: Vec<Vec<String>> =
+                        items().map(|item| print::item_cells(item, style.with_meta)).collect();
+                    self.write_table(&headings, &rows, is_first)?;
                 }
             }
             is_first = false;
@@ -161,18 +192,22 @@ impl Session {
     }
 
     /// Prints changes as they arrive, until the watch cannot be resumed on any server.
-    pub(super) async fn watch(&self, watch: Watch) -> Result<(), Failure> {
+    pub(super) async fn watch(&self, watch: Watch, style: LineStyle) -> Result<(), Failure> {
         note_likely_mistakes(&watch.keys);
         let mut watcher = self.client.watch(watch);
         while let Some(event) = watcher.next().await {
             let event = event?;
-            self.print_result(|| print::event(&event, self.is_terminal), || json::event(&event))?;
+            self.print_result(|| print::event(&event, style), || json::event(&event))?;
         }
         Ok(())
     }
 
     /// Prints the current keys and then their changes. Once they are loaded, it outlasts any outage.
-    pub(super) async fn watch_with_initial_keys(&self, watch: Watch) -> Result<(), Failure> {
+    pub(super) async fn watch_with_initial_keys(
+        &self,
+        watch: Watch,
+        style: LineStyle,
+    ) -> Result<(), Failure> {
         note_likely_mistakes(&watch.keys);
         let print_marker = |kind: &str, revision| {
             self.print_result(
@@ -186,10 +221,7 @@ impl Session {
             match watcher.next().await {
                 Ok(Update::Event(event)) => {
                     has_output = true;
-                    self.print_result(
-                        || print::event(&event, self.is_terminal),
-                        || json::event(&event),
-                    )?;
+                    self.print_result(|| print::event(&event, style), || json::event(&event))?;
                 }
                 Ok(Update::Synced(revision)) => {
                     (has_output, was_loaded, is_current) = (true, true, true);

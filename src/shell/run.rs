@@ -114,8 +114,8 @@ impl Session {
         let runs_until_interrupted = matches!(
             invocation.action,
             Action::BuiltIn(
-                Command::Watch(_)
-                    | Command::WatchWithInitialKeys(_)
+                Command::Watch { .. }
+                    | Command::WatchWithInitialKeys { .. }
                     | Command::Observe { .. }
                     | Command::Top { .. }
                     | Command::TopBy(_)
@@ -208,7 +208,10 @@ impl Session {
                     },
                 )
             }
-            Command::Get { key, read, show } => self.get(key, read, show).await,
+            Command::Get { key, read, at, show } => {
+                let read = self.read_at(&key, read, at).await?;
+                self.get(key, read, show).await
+            }
             Command::Delete { key, condition } => {
                 let deleted = self.client.delete(&key, condition).await?;
                 let number = u64::from(deleted.existed);
@@ -221,11 +224,12 @@ impl Session {
             Command::DeletePrefix { prefix, confirmed, is_batched } => {
                 self.delete_prefix(&prefix, confirmed, is_batched).await
             }
-            Command::Usage { scan, delimiter, limit } => {
-                self.usage(scan, &delimiter, self.max_items(limit)).await
+            Command::Usage { scan, at, delimiter, limit } => {
+                self.usage(self.scan_at(scan, at).await?, &delimiter, self.max_items(limit)).await
             }
-            Command::Scan { scan, limit, substring } => {
-                self.scan(scan, substring, self.max_items(limit)).await
+            Command::Scan { scan, limit, substring, at, with_meta } => {
+                let scan = self.scan_at(scan, at).await?;
+                self.scan(scan, substring, self.max_items(limit), self.line_style(with_meta)).await
             }
             Command::TimeToLive { key } => self.time_to_live(key).await,
             Command::Add { key, increment } => self.add(&key, increment).await,
@@ -235,12 +239,19 @@ impl Session {
             }
             Command::Txn(txn) => self.txn(&txn).await,
             Command::CompareAndSwap { key, old, new } => self.compare_and_swap(key, old, new).await,
-            Command::History { key, read, limit } => {
-                self.history(&key, read, self.max_items(limit)).await
+            Command::History { key, read, at, limit, with_meta } => {
+                let read = self.read_at(&key, read, at).await?;
+                self.history(&key, read, self.max_items(limit), self.line_style(with_meta)).await
             }
-            Command::Diff { prefix, from, to } => self.diff(prefix.into(), from, to).await,
-            Command::Watch(watch) => self.watch(watch).await,
-            Command::WatchWithInitialKeys(watch) => self.watch_with_initial_keys(watch).await,
+            Command::Diff { prefix, from, to, with_meta } => {
+                self.diff(prefix.into(), from, to, self.line_style(with_meta)).await
+            }
+            Command::Watch { watch, with_meta } => {
+                self.watch(watch, self.line_style(with_meta)).await
+            }
+            Command::WatchWithInitialKeys { watch, with_meta } => {
+                self.watch_with_initial_keys(watch, self.line_style(with_meta)).await
+            }
             Command::Lease(lease) => self.lease(lease).await,
             Command::Lock { name, ttl, program, waits } => {
                 self.lock(&name, ttl, &program, waits).await
@@ -301,6 +312,8 @@ impl Session {
                 )
             }
             Command::Access(access) => self.access(access).await,
+            Command::Quota(command) => self.quota(command).await,
+            Command::AddTeam(team) => self.add_team(team).await,
             Command::Help(None) => self.print_result(
                 || self.vocabulary.overview(),
                 || self.vocabulary.all().map(json::command).collect(),

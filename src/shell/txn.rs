@@ -48,11 +48,11 @@ impl Session {
             TxnOpResult::Put { version, .. } => format!("put {key}, version {version}"),
             TxnOpResult::Delete { deleted } => format!("deleted {deleted}"),
             TxnOpResult::Get { item: Some(item), .. } => {
-                text.push_str(&print::item(item, self.is_terminal));
+                text.push_str(&print::item(item, self.line_style(false)));
                 return;
             }
             TxnOpResult::Range { items, more, forgotten: false } => {
-                let lines = items.iter().map(|item| print::item(item, self.is_terminal));
+                let lines = items.iter().map(|item| print::item(item, self.line_style(false)));
                 text.extend(lines);
                 match more {
                     true => for_terminal_or_script(

@@ -21,10 +21,11 @@ pub mod write;
 
 pub use message::{KeyValue, Lease, MAX_KEY_OFFSET, locate_key};
 
-/// The buckets that ConureDB adds, and the entry of the first (docs/FORMAT.md). etcd ignores them.
+/// The buckets that ConureDB adds, and the entries of the first (docs/FORMAT.md). etcd ignores them.
 pub(crate) const EXTENSION_BUCKET: &str = "conuredb";
 pub(crate) const DEADLINES_BUCKET: &str = "conuredb_deadlines";
 pub(crate) const EXTENSION_KEY: &str = "v1";
+pub(crate) const QUOTAS_KEY: &str = "v1-quotas";
 
 /// The state that etcd's buckets cannot hold.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -34,6 +35,9 @@ pub(crate) struct Extension {
     pub clock_ms: u64,
     pub clock_ahead_ms: i64,
     pub access: crate::types::Access,
+    /// They have an entry of their own, which release 0.8 ignores.
+    #[serde(skip)]
+    pub quotas: Vec<(bytes::Bytes, crate::types::QuotaLimits)>,
 }
 
 /// Returns whether `bytes` are the start of a bbolt file.

@@ -34,13 +34,15 @@
 //!   never by a node's own clock.
 //! * `lease_clock`: the clock of leases, which stops during outages.
 //! * `replica`: eventually consistent stores, in which each record carries version metadata (a stamp).
-//! * `access`: users and permissions.
+//! * `access`, `token_details`: users and permissions. `authorship`: the time and the user of each version.
+//! * `quotas`, `member_quotas`, `holdings`: the limits on a prefix, on the store, and on a user's share of a table.
 //! * `etcd`: cluster information for clients of etcd's API.
 //! * `terms`: the start of each term, by which members compare their histories.
 //! * `level`: the protocol level, which gates everything that an older release could not read.
 
 mod access;
 mod ancestors;
+mod authorship;
 mod batch;
 pub(crate) mod by_change;
 pub(super) mod change;
@@ -54,6 +56,7 @@ mod evaluate;
 mod file_compaction;
 mod historical_read;
 mod history;
+mod holdings;
 pub(crate) mod incarnations;
 pub mod layout;
 mod lease_clock;
@@ -61,12 +64,14 @@ mod leases;
 mod level;
 mod lookup;
 mod member_attributes;
+mod member_quotas;
 // The API check reads the documentation, and the model is not part of the API.
 #[cfg(any(test, all(feature = "model", not(doc))))]
 pub mod model;
 mod outcome;
 mod overdue;
 mod prefetch;
+mod quotas;
 mod range_delete;
 pub mod replica;
 mod retention;
@@ -76,6 +81,7 @@ pub mod terms;
 #[cfg(test)]
 mod tests;
 mod time_window;
+mod token_details;
 mod tombstones;
 mod usage;
 mod values;
@@ -99,6 +105,9 @@ use self::commit::AccessListener;
 pub use self::historical_read::HistoryError;
 pub(crate) use self::history::is_history_entry;
 pub use self::layout::BadBytes;
+pub(in crate::storage) use self::member_quotas::MEMBER_QUOTAS;
+use self::quotas::Quotas;
+pub(in crate::storage) use self::quotas::store_quota;
 use self::replica::Replica;
 use self::retention::Policy;
 pub(in crate::storage) use self::revision_times::FORKED_AT;
@@ -230,6 +239,7 @@ pub struct Kv {
     access: Arc<Access>,
     access_listener: AccessListener,
     etcd: Arc<EtcdState>,
+    quotas: Quotas,
     /// The revision after which commands are ignored. Only a point-in-time restore lowers it.
     pub(in crate::storage) last_revision: Revision,
 }
@@ -266,6 +276,7 @@ impl Kv {
         let replica = replica::load(&store.snapshot())?;
         let access = access::load(&store.snapshot())?;
         let etcd = etcd::load(&store.snapshot())?;
+        let quotas = Quotas::load(&store.snapshot())?;
         Ok(Kv {
             disk,
             options,
@@ -282,6 +293,7 @@ impl Kv {
             access,
             access_listener: Box::new(|_| {}),
             etcd,
+            quotas,
             last_revision: Revision::MAX,
         })
     }
@@ -389,6 +401,7 @@ impl Kv {
         self.replica = replica::load(&self.store.snapshot())?;
         self.access = access::load(&self.store.snapshot())?;
         self.etcd = etcd::load(&self.store.snapshot())?;
+        self.quotas = Quotas::load(&self.store.snapshot())?;
         if !is_new_generation {
             (self.access_listener)(&self.access);
         }

@@ -9,6 +9,8 @@ pub(crate) const FLAG_ORDINAL: u8 = 4;
 pub(crate) const FLAG_LEASE: u8 = 8;
 pub(crate) const FLAG_STAMP: u8 = 0x10;
 pub(crate) const FLAG_REISSUED: u8 = 0x20;
+/// The same bit has this meaning in a record without a stamp.
+pub(crate) const FLAG_AUTHORSHIP: u8 = FLAG_REISSUED;
 pub(crate) const FLAG_COMPRESSED: u8 = 0x40;
 pub(crate) const FLAG_WIDE: u8 = 0x80;
 
@@ -18,6 +20,11 @@ pub(crate) const WIDE_BYTES: usize = 3 * 8;
 
 /// The length of the field that ends the head of a compressed record.
 pub(crate) const PLAIN_LEN_BYTES: usize = 4;
+
+/// The length of a version's time and of the ID of its user.
+pub(crate) const TIME_BYTES: usize = 6;
+pub(crate) const USER_ID_BYTES: usize = 3;
+pub(crate) const AUTHORSHIP_BYTES: usize = TIME_BYTES + USER_ID_BYTES;
 
 const DOT_BYTES: usize = 8 + 6 + 2;
 
@@ -46,8 +53,14 @@ const fn compute_head_len(flags: u8) -> usize {
     let expiry = if flags & (FLAG_EXPIRES | FLAG_LEASE) != 0 { 8 } else { 0 };
     let ordinal = if flags & FLAG_ORDINAL != 0 { 4 } else { 0 };
     let stamp = if flags & FLAG_STAMP != 0 { stamp_len(flags & FLAG_REISSUED != 0) } else { 0 };
+    let authorship = if has_authorship(flags) { AUTHORSHIP_BYTES } else { 0 };
     let plain_len = if flags & FLAG_COMPRESSED != 0 { PLAIN_LEN_BYTES } else { 0 };
-    1 + numbers + expiry + ordinal + stamp + plain_len
+    1 + numbers + expiry + ordinal + stamp + authorship + plain_len
+}
+
+#[inline]
+pub(crate) const fn has_authorship(flags: u8) -> bool {
+    flags & (FLAG_STAMP | FLAG_AUTHORSHIP) == FLAG_AUTHORSHIP
 }
 
 /// Returns the length of the client's value, if the record that begins with `head` is compressed.

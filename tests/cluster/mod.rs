@@ -22,6 +22,7 @@
 //! tls.rs          certificates and secret rotation
 //! protections.rs  protections that outlast restarts, new members and removals
 //! users.rs        authentication and authorization on every node
+//! teams.rs        quotas by prefix, the authors of versions, and the other means of sharing a cluster
 //! bootstrap.rs    bootstrap from a member list, and a bootstrap node that lost its disk
 //! lifecycle.rs    signals, restarts, directory locks, configuration, connection floods
 //! host.rs         limits of the process, process 1, and the files of other programs
@@ -98,6 +99,7 @@ mod restarts;
 mod retention;
 mod secret_files;
 mod stream;
+mod teams;
 mod tls;
 #[cfg_attr(feature = "rocksdb", expect(dead_code))]
 mod tools;

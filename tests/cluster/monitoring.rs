@@ -106,10 +106,11 @@ async fn alerts_and_dashboard_use_only_exported_metrics() {
         assert_eq!(node.get("/kv/k").await.status, 200);
         assert_eq!(node.get("/kv/none").await.status, 404);
     }
+    cluster.nodes[0].put("/quotas?prefix=k&max_keys=9", "").await.assert_ok();
     let mut expressions = alerts();
     expressions.extend(panels());
     assert!(expressions.len() > 60, "only {} expressions were found", expressions.len());
-    // The per-peer metrics appear after a short delay.
+    // The metrics of peers and of quotas appear after a short delay.
     let problems = until("all metrics", async || {
         let mut samples = Samples::new();
         for node in &cluster.nodes {
@@ -121,10 +122,10 @@ async fn alerts_and_dashboard_use_only_exported_metrics() {
             .iter()
             .flat_map(|(name, expression)| find_problems(name, expression, &samples))
             .collect();
-        let is_peer_metric =
-            |problem: &String| problem.contains("conuredb_peer_") || problem.contains("_lag_");
-        let awaits_peers = problems.iter().any(is_peer_metric);
-        (!awaits_peers).then_some(problems)
+        let is_delayed = |problem: &String| {
+            ["conuredb_peer_", "_lag_", "_prefix_quota_"].iter().any(|part| problem.contains(part))
+        };
+        (!problems.iter().any(is_delayed)).then_some(problems)
     })
     .await;
     assert!(problems.is_empty(), "{problems:#?}");

@@ -122,6 +122,26 @@ async fn mixed_cluster_survives_transfers_and_kills_of_each_leader() {
     load.stop().await.verify(&cluster).await;
 }
 
+#[tokio::test]
+#[ignore = "needs conure-db 0.8.0"]
+async fn quotas_and_times_begin_with_the_last_upgraded_member() {
+    let mut cluster = bootstrap_cluster(&previous_release(), &[]).await;
+    let (new, quota) = (Path::new(env!("CARGO_BIN_EXE_conure-db")), "/quotas?prefix=k&max_keys=2");
+    replace(&mut cluster.nodes[1], new).await;
+    cluster.nodes[1].put_with_retries("/kv/k1", "old").await;
+    cluster.nodes[1].put(quota, "").await.assert_problem(409, "refused", "finish the upgrade");
+    for number in [2, 0] {
+        replace(&mut cluster.nodes[number], new).await;
+    }
+    wait_for_newest_protocol_level(&cluster).await;
+    let node = &cluster.nodes[1];
+    until("the quota", async || (node.put(quota, "").await.status == 200).then_some(())).await;
+    node.put_with_retries("/kv/k2", "new").await;
+    node.put("/kv/k3", "").await.assert_problem(409, "quota_exceeded", "2 of 2 keys");
+    let items = &node.get_until(200, "/kv?prefix=k").await.json()["items"];
+    assert!(items[0]["time_ms"].is_null() && items[1]["time_ms"].is_u64(), "{items}");
+}
+
 async fn make_leader(node: &Node) {
     let transfer = async || (node.transfer(&node.name).await.status == 200).then_some(());
     until(&format!("{} to lead", node.name), transfer).await;

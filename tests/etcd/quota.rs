@@ -1,14 +1,17 @@
-//! The size quota.
+//! The size quota, and the quotas by prefix.
 
 use conure_harness::incompressible;
 use conure_harness::{DEFAULT_TIMEOUT, until};
+use conuredb::client::{Credentials, ReadOptions};
 use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tonic::Code;
 
-use crate::etcd::client::{Client, delete, put};
+use crate::etcd::client::{Client, code_and_message, delete, put};
 use crate::etcd::members::start_three_nodes_with;
 use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::test_users::Admin;
+use crate::etcd::txn::write;
 
 fn large_put(number: usize) -> PutRequest {
     let (key, value) = (format!("k{number:03}").into(), incompressible(7, 64 << 10).into());
@@ -57,4 +60,27 @@ async fn history_alone_does_not_exhaust_the_quota() {
     for _ in 0..200 {
         client.put(large_put(0)).await;
     }
+}
+
+#[tokio::test]
+async fn quota_of_a_prefix_is_a_final_error_without_an_alarm() {
+    let node = start_node("node1", &[]).await;
+    let token = Admin::create(&node).await.add_user("bob", &["admin"]).await;
+    let http = http_client(&node).with_credentials(&Credentials::Token(token.clone()));
+    http.set_quota(b"a", None, Some(1)).await.unwrap();
+    let mut client = grpc_client(&node).await;
+    client.metadata.push(("token", token));
+    client.put(put("a1", "1")).await;
+    let grow = TxnRequest { success: vec![write(put("a2", "1"))], ..TxnRequest::default() };
+    for (code, message) in [
+        code_and_message(client.try_put(put("a2", "1")).await),
+        code_and_message(client.try_txn(grow.clone()).await),
+    ] {
+        assert!(code == Code::FailedPrecondition && message.contains("1 of 1 keys"), "{message}");
+    }
+    assert_eq!(alarms(&mut client).await, 0);
+    let remove = RequestOp { request_delete_range: Some(delete("a1")), ..RequestOp::default() };
+    client.txn(TxnRequest { success: [grow.success, vec![remove]].concat(), ..grow }).await;
+    let item = http.get_item(b"a2", ReadOptions::default()).await.unwrap().unwrap();
+    assert_eq!(item.user.as_deref(), Some("bob"));
 }

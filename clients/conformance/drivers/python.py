@@ -50,6 +50,8 @@ def encode(item):
         "revision": str(item.revision),
         "kind": getattr(item, "kind", "put"),
         "lease": item.lease,
+        "timeMs": item.time_ms,
+        "user": item.user,
         "previous": getattr(item, "previous", None),
     }
 

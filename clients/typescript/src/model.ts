@@ -19,13 +19,14 @@ export type Wire = Partial<
     | "value"
     | "value_base64"
     | "lease"
+    | "user"
     | "kind"
     | "revision"
     | "mod_revision"
     | "create_revision",
     string
   >
-> & { version?: number; previous?: Wire | null };
+> & { version?: number; time_ms?: number; previous?: Wire | null };
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -42,6 +43,10 @@ export class Item {
   readonly lease?: string;
   /** The seconds until the key expires. `get` and `touch` report it. */
   readonly ttl?: number;
+  /** The time of its last write in milliseconds since the Unix epoch, if the store has recorded it. */
+  readonly timeMs?: number;
+  /** The user who made that write. */
+  readonly user?: string;
 
   /** @internal */
   constructor(wire: Wire, ttl?: number) {
@@ -52,6 +57,8 @@ export class Item {
     this.version = wire.version ?? 0;
     this.lease = wire.lease;
     this.ttl = ttl;
+    this.timeMs = wire.time_ms;
+    this.user = wire.user;
   }
 
   get keyText(): string {
@@ -93,7 +100,7 @@ export interface Page {
   next: string | null;
 }
 
-/** A change of a key. Unless it is a put, only `key`, `revision` and `previous` are meaningful. */
+/** A change of a key. Unless it is a put, only `key`, `revision`, `timeMs`, `user` and `previous` are meaningful. */
 export type Change = Item & {
   readonly kind: "put" | "delete" | "expire";
   /** The key before the change, if it existed and the watch has `previous: true`. */

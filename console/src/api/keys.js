@@ -11,7 +11,7 @@ import { session } from "./session.js";
  * @typedef {import("../lib/commands.js").Call & {title: string, words?: string[], server?: string}} Action
  *   a request that the user asked for, with the arguments of its conuresh command
  * @typedef {{value: Bytes, revision: number, lease?: string, expiresAt?: number}} Stored
- * @typedef {{key: string, isFolder: boolean, lease?: string, expires_at_ms?: number, create_revision?: number, mod_revision?: number, version?: number}} Entry
+ * @typedef {{key: string, isFolder: boolean, lease?: string, expires_at_ms?: number, create_revision?: number, mod_revision?: number, version?: number, time_ms?: number, user?: string}} Entry
  * @typedef {{count: number, bytes: number}} Totals
  * @typedef {Totals & {folders: Map<string, Totals>, isPartial: boolean}} Usage
  */

@@ -6,7 +6,7 @@ import { ApiError, connection, hasCode, isRetryable, open } from "./http.js";
 import { every } from "./schedule.js";
 
 /**
- * @typedef {{kind: string, key: string, mod_revision: number, value?: string, value_base64?: string}} Change
+ * @typedef {{kind: string, key: string, mod_revision: number, value?: string, value_base64?: string, time_ms?: number, user?: string}} Change
  * @typedef {object} Listener
  * @property {(change: Change) => void} onChange
  * @property {() => void} onGap called once the watch runs again after changes that are no longer in the history

@@ -3,6 +3,7 @@
 const integers = new Intl.NumberFormat("en");
 const rounded = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const calendar = new Intl.DateTimeFormat("en", { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 
 /** @param {number} value */
 export const number = (value) => integers.format(value);
@@ -12,6 +13,9 @@ export const approximate = (value) => rounded.format(value);
 
 /** @param {number} unixMs */
 export const time = (unixMs) => clock.format(unixMs);
+
+/** @param {number} unixMs */
+export const dateAndTime = (unixMs) => calendar.format(unixMs);
 
 /** @param {number} value @param {string} noun */
 export const count = (value, noun, plural = `${noun}s`) => `${number(value)} ${value === 1 ? noun : plural}`;

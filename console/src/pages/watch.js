@@ -10,7 +10,7 @@ import { offer } from "../ui/last-action.js";
 import { badge, button, empty, failure, go, input, keyLink, notice, pageHeader } from "../ui/widgets.js";
 import { onViewChange, visibleRows } from "../ui/window.js";
 
-/** @typedef {{at: number, kind: string, key: string, revision: number, preview: string}} Line */
+/** @typedef {{at: number, user: string, kind: string, key: string, revision: number, preview: string}} Line */
 
 const MAX_LINES = 1000;
 const PREVIEW_LENGTH = 200;
@@ -33,7 +33,7 @@ export function watchPage(root, signal) {
     h(
       "tr",
       {},
-      ["Received", "Revision", "Event", "Key", "Value"].map((it) => h("th", { scope: "col" }, it)),
+      ["Time", "Revision", "Event", "Key", "Value", "User"].map((it) => h("th", { scope: "col" }, it)),
     ),
   );
   const content = h("div", {}, h("table", { "aria-label": "Changes" }, head, rows));
@@ -53,11 +53,11 @@ export function watchPage(root, signal) {
   function render() {
     const text = filter.value.toLowerCase();
     const matches = (/** @type {Line} */ it) =>
-      `${it.kind} ${escape(it.key)} ${escape(it.preview)}`.toLowerCase().includes(text);
+      `${it.kind} ${escape(it.key)} ${escape(it.preview)} ${it.user}`.toLowerCase().includes(text);
     const shown = (paused ?? lines).filter((it) => !text || matches(it)).reverse();
     patch(rows, shown.slice(...visibleRows(scroller, content, shown.length)).map(row));
     const [title, advice] = text
-      ? ["No change matches", "The filter searches events, keys and the start of values."]
+      ? ["No change matches", "The filter searches events, users, keys and the start of values."]
       : ["Waiting for changes", "Write a key under this prefix, and it appears here."];
     patch(hint, !shown.length && empty(title, advice));
     patch(
@@ -126,22 +126,23 @@ export function watchPage(root, signal) {
 }
 
 /** @param {import("../api/watch.js").Change} change @returns {Line} */
-function toLine({ kind, key, mod_revision, value = "", value_base64 }) {
+function toLine({ kind, key, mod_revision, value = "", value_base64, time_ms = Date.now(), user = "" }) {
   // Both branches copy. A slice alone would keep the whole value in memory.
   const preview = value_base64
     ? atob(value_base64.slice(0, PREVIEW_LENGTH))
     : toByteString(encode(value.slice(0, PREVIEW_LENGTH)));
-  return { at: Date.now(), kind, key, revision: mod_revision, preview };
+  return { at: time_ms, user, kind, key, revision: mod_revision, preview };
 }
 
 /** @param {Line} line */
-function row({ at, kind, key, revision, preview }) {
+function row({ at, user, kind, key, revision, preview }) {
   const cells = [
     time(at),
     `${revision}`,
     badge(kind, { put: "good", delete: "bad" }[kind] ?? "warning"),
     keyLink(key),
     h("span", "mono", escape(preview, "\r\n\t")),
+    user,
   ];
   return h(
     "tr",

@@ -28,6 +28,22 @@ test("short: a limited user sees only the permitted keys and actions", async (t)
   assert.doesNotMatch(await tab.page.locator("main").textContent(), /secret|Revoke/);
 });
 
+test("a key, its history and a watch show who has written it", async (t) => {
+  const [node] = await startCluster(t, { secure: true });
+  await node.put("k", "old");
+  await addUser(node, "bob", ["admin"]);
+  const [tab, watcher] = [await openConsole(t, node, "#/keys/k", "bob"), await openConsole(t, node, "#/watch")];
+  await watcher.see("Live");
+  await tab.edit("new");
+  await tab.save();
+  const shows = (it, selector, text) => until(() => it.page.locator(selector, { hasText: text }).first().isVisible());
+  await shows(tab, "main dd", "bob");
+  await shows(watcher, "main td", "bob");
+  await tab.press("History", "link");
+  await shows(tab, "main td", "bob");
+  await shows(tab, "main td", /\d{4}.* \d\d:\d\d:\d\d/);
+});
+
 test("short: a lost login is asked for again, and keeps the edit", async (t) => {
   const [node] = await startCluster(t, { secure: true });
   await node.put("k", "old");

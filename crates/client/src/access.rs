@@ -91,7 +91,15 @@ impl Client {
         ttl: Option<Duration>,
     ) -> Result<LoggedIn, ClientError> {
         let ttl = ttl.map(|ttl| format!("{}ms", ttl.as_millis()));
-        let login = Login { user: user.map(str::to_owned), ttl };
+        self.login_with(&Login { user: user.map(str::to_owned), ttl, label: None }).await
+    }
+
+    /// Works like [`Client::login`], and can give the token a label.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::login`].
+    pub async fn login_with(&self, login: &Login) -> Result<LoggedIn, ClientError> {
         self.post_document("/login", json!(login), Retry::IfNotApplied).await?.json()
     }
 

@@ -32,6 +32,7 @@
 //! | Expire keys | [`Client::put_with_ttl`], [`Client::keep_lease`] |
 //! | Coordinate processes | [`Client::lock`], [`Client::campaign`] |
 //! | Authenticate | [`Client::with_credentials`], [`Client::login`] |
+//! | Limit a prefix | [`Client::set_quota`], [`Client::quotas`] |
 //! | Operate a cluster | [`Client::status`], [`Client::members`], [`Client::backup`] |
 //! | Handle failures | [`ClientError`] |
 //! | Test an application | [`testing::TemporaryNode`] |
@@ -69,6 +70,7 @@
 //! campaign, observe  election.rs  leader election, built on queue.rs
 //! status, join …     cluster.rs   cluster administration
 //! login, access …    access.rs    authentication, users, roles and tokens
+//! quotas             quotas.rs    limits on prefixes
 //! observe_node       observe.rs   status and metrics of a specific node
 //! backup             backup.rs    backup download
 //!      │
@@ -123,6 +125,7 @@ pub mod pending;
 #[doc(hidden)]
 pub mod progress;
 mod queue;
+mod quotas;
 mod replicas;
 #[doc(hidden)]
 pub mod resolver;
@@ -176,7 +179,7 @@ pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
 pub use api::top::{Grouping, MissingMember, Top, TopEntry};
 pub use api::txn::{ExtendedOpResult, ExtendedTxnDone, TxnDone, TxnOpResult};
-pub use api::usage::{PrefixUsage, Usage};
+pub use api::usage::{PrefixUsage, Quota, Usage};
 pub use api::write::{DeletedBatch, DeletedRange, Written};
 
 /// The default limit on the size of a response. It fits the largest value that a server can be configured to accept (64

@@ -1,14 +1,15 @@
 //! The keys of an earlier state, from the history or the continuous backup.
 
+use reqwest::header::HeaderName;
 use serde::Deserialize;
 
 use super::Client;
 use super::backup::next_chunk;
 use super::call::Call;
 use super::error::{Applied, ClientError, Problem};
-use super::kv::Target;
+use super::kv::{Scan, Target, range_target};
 use super::lines::{LineReader, MAX_ESCAPED_BYTES};
-use crate::api::item::Item;
+use crate::api::item::{Item, LAST_PAGE_HEADER, Page};
 use crate::types::Revision;
 
 /// The largest value that a server can be configured to accept, with its key.
@@ -73,8 +74,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused with `forbidden` if the user lacks the `backup` permission, and with `refused` if neither the history nor
-    /// the backup has that moment. Also fails with the [common errors](ClientError#common-errors).
+    /// Refused with `forbidden` if the moment is only in the backup and the user lacks the `backup` permission, and with
+    /// `refused` if neither the history nor the backup has it.
+    /// Also fails with the [common errors](ClientError#common-errors).
     pub async fn past_keys(&self, prefix: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
         self.open_past("prefix", prefix, moment).await
     }
@@ -86,6 +88,19 @@ impl Client {
     /// The same as for [`Client::past_keys`].
     pub async fn past_key(&self, key: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
         self.open_past("key", key, moment).await
+    }
+
+    /// Returns the revision at which the keys of `scan` were as at `time`: RFC 3339 with a zone, or an age such as `5m ago`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `revision_trimmed` if the history does not reach back that far, and with `refused` if it has no exact times
+    /// there. Also fails with the [common errors](ClientError#common-errors).
+    pub async fn revision_at(&self, time: &str, scan: &Scan) -> Result<Revision, ClientError> {
+        let first_key = Scan { limit: Some(1), keys_only: true, ..scan.clone() };
+        let call = Call::get(range_target(&first_key).param("at", time.as_bytes()));
+        let call = call.header(HeaderName::from_static(LAST_PAGE_HEADER), "true");
+        Ok(self.call(&call).await?.json::<Page>()?.revision)
     }
 
     async fn open_past(

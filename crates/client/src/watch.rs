@@ -96,7 +96,7 @@ impl EventKind {
 pub struct Event {
     /// The kind of change.
     pub kind: EventKind,
-    /// The new record for a put. For a deletion or expiry, only the key and the revision of the change are set.
+    /// The new record for a put. For a deletion or expiry, only the key and the revision, time and user of the change are set.
     pub item: Item,
     /// The previous record, if it was requested and existed. Its key is left empty.
     pub previous: Option<Item>,

@@ -160,6 +160,7 @@ impl<'a> Disaster<'a> {
         self.rebuild(|_| true, expected, true).await?;
         // A disk that was full counts as such for a moment longer.
         self.probe.until("a put", async || self.probe.put(&first, "next").await).await?;
+        file.remove_quotas(world, &first).await?;
         restores::check_remembered_revisions(
             world,
             [&first, &names[0]],

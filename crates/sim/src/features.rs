@@ -58,10 +58,11 @@ pub(crate) enum Feature {
     Clone,
     Revert,
     Wipe,
+    PrefixQuotas,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 42] = [
+const FEATURES: [(Feature, &str, u64); 43] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -104,6 +105,7 @@ const FEATURES: [(Feature, &str, u64); 42] = [
     (Feature::Clone, "clone", 20),
     (Feature::Revert, "revert", 50),
     (Feature::Wipe, "wipe", 40),
+    (Feature::PrefixQuotas, "prefix_quotas", 40),
 ];
 
 impl Feature {

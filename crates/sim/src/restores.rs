@@ -9,6 +9,7 @@
 //! all writes                     get revisions greater than any issued before
 //! ```
 
+use bytes::Bytes;
 use tokio::time::{Duration, sleep};
 
 use super::client;
@@ -22,7 +23,7 @@ use conure_node::actors::messages::{Consistency, NotKept, RequestError, Watch};
 use conure_storage::storage::backup::file::Backup;
 use conure_storage::storage::backup::restore::{NO_PREDECESSORS, restore};
 use conuredb::types::{
-    Condition, Expiry, Key, KeyRange, Lifetime, Operation, Outcome, Record, Revision,
+    Condition, Expiry, Key, KeyRange, Lifetime, Operation, Outcome, QuotaLimits, Record, Revision,
 };
 
 /// The latest time of the backup, from the start of the load.
@@ -40,6 +41,7 @@ const VALUE: &[u8] = b"of another life";
 pub struct BackupFile {
     bytes: Vec<u8>,
     pub revision: Revision,
+    quotas: Vec<(Bytes, QuotaLimits)>,
 }
 
 impl BackupFile {
@@ -50,13 +52,14 @@ impl BackupFile {
         let name = operator.names().into_iter().find(|name| world.is_running(name))?;
         let (state, cluster_id) = (world.state(&name)?, (world.gateway(&name)?.state)().cluster_id);
         let (revision, mut bytes) = (state.revision(), Vec::new());
+        let quotas = state.quotas().ok()?;
         let mut backup = Backup::new(state, cluster_id, 0)?;
         // A corrupted disk yields no backup.
         while let Some(chunk) = backup.next_chunk().ok()? {
             bytes.extend_from_slice(&chunk);
         }
         world.trace(format_args!("backup taken at revision {revision}"));
-        Some(BackupFile { bytes, revision })
+        Some(BackupFile { bytes, revision, quotas })
     }
 
     /// Does what `conure-db restore` does on a machine with empty disks.
@@ -71,6 +74,20 @@ impl BackupFile {
         );
         let revision = restored.map_err(|error| error.to_string())?.revision;
         world.trace(format_args!("restored on {name} at revision {revision}"));
+        Ok(())
+    }
+
+    /// Checks that the restored cluster has the quotas of the backup, and removes them.
+    pub async fn remove_quotas(&self, world: &World, node: &str) -> Result<(), String> {
+        let read = client::view(world, node, Consistency::Linearizable).await;
+        let quotas = read.and_then(|it| it.view.quotas()).map_err(|error| error.to_string())?;
+        if quotas != self.quotas {
+            return Err(format!("the quotas {:?} were restored as {quotas:?}", self.quotas));
+        }
+        for (prefix, _) in quotas {
+            let removal = Operation::SetQuota { prefix, limits: None };
+            client::write(world, node, removal, None).await.map_err(|error| error.to_string())?;
+        }
         Ok(())
     }
 }

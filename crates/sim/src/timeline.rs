@@ -92,7 +92,7 @@ impl ReadError {
 }
 
 fn convert(
-    Change { revision, key, kind, record, previous }: &Change,
+    Change { revision, key, kind, record, previous, .. }: &Change,
 ) -> Result<KeyChange, ReadError> {
     KeyChange::new(*revision, key, *kind, record.as_ref(), previous.as_ref())
         .map_err(ReadError::Invalid)

@@ -7,7 +7,7 @@
 //! item.rs      keys, values, pages and histories
 //! txn.rs       transaction results
 //! lease.rs     leases and their keys
-//! usage.rs     the number and size of keys
+//! usage.rs     the number and size of keys; quotas
 //! write.rs     write results
 //! access.rs    users, roles and tokens
 //! problem.rs   error responses

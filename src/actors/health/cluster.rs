@@ -364,10 +364,10 @@ fn add_clock_skew(survey: &Survey, problems: &mut Problems) {
 
 /// Adds a problem for each member that differs from most others in something that must be equal.
 fn add_differences(survey: &Survey, problems: &mut Problems) {
-    let mut compare = |code, what, remedy, of_report: fn(&Report) -> Option<&String>| {
-        let mut groups = BTreeMap::<&str, Vec<&str>>::new();
+    let mut compare = |code, what, remedy, of_report: fn(&Report) -> Option<String>| {
+        let mut groups = BTreeMap::<String, Vec<&str>>::new();
         for (member, report) in survey.reports() {
-            let value = of_report(report).map_or("none", String::as_str);
+            let value = of_report(report).unwrap_or_else(|| "none".to_owned());
             groups.entry(value).or_default().push(&member.name);
         }
         let Some((usual, others)) = groups.iter().max_by_key(|(_, names)| names.len()) else {
@@ -384,11 +384,16 @@ fn add_differences(survey: &Survey, problems: &mut Problems) {
         }
     };
     let remedy = "Finish the upgrade, one node at a time.";
-    compare(Code::ReleaseMismatch, "release", remedy, |it| Some(&it.release));
+    compare(Code::ReleaseMismatch, "release", remedy, |it| Some(it.release.clone()));
     let remedy = "Set the same `backup_to` on all members, since any may become the leader.";
     compare(Code::BackupLocationMismatch, "backup location", remedy, |it| {
-        it.backup_location.as_ref()
+        it.backup_location.clone()
     });
     let remedy = "Give all members the same keys in the same order, or finish the rotation.";
-    compare(Code::EncryptionKeyMismatch, "encryption key", remedy, |it| it.key_id.as_ref());
+    compare(Code::EncryptionKeyMismatch, "encryption key", remedy, |it| it.key_id.clone());
+    let remedy = "Set the same `quota_bytes` on all members. A leader uses its own, or without one the largest.";
+    compare(Code::QuotaMismatch, "size quota", remedy, |it| {
+        let bytes = it.quota_setting_bytes.unwrap_or(it.quota_bytes);
+        (bytes > 0).then(|| format!("{bytes} bytes"))
+    });
 }

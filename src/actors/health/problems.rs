@@ -1,7 +1,7 @@
 //! The problems that a member's report shows, with their remedies.
 
 use super::history;
-use crate::actors::raft::report::{Leadership, Report};
+use crate::actors::raft::report::{FullPrefix, Leadership, Report};
 use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
@@ -261,6 +261,12 @@ impl Problems {
             self.add_of_backup(name, "The backup", backup);
         }
         history::add_backup_fork(name, leadership, self);
+        // A full prefix stops only its own writers, so the cluster is still healthy.
+        for FullPrefix { prefix, resource, used, limit } in &leadership.fullest_prefixes {
+            let detail = format!("The prefix \"{prefix}\" uses {used} of {limit} {resource}");
+            let remedy = "Delete keys there, or raise its quota with `conuresh quota set`.";
+            self.add(Code::PrefixQuotaNear, Notice, detail, remedy);
+        }
     }
 
     /// Adds the problems of a running backup. `subject` names it at the start of a sentence.

@@ -24,22 +24,27 @@ pub enum Target {
 }
 
 impl Target {
-    /// Parses a past time: RFC 3339 with a zone, or a duration followed by `ago`.
+    /// Parses a time with [`parse_past_time`].
     pub fn parse_time(input: &str, now_ms: u64) -> Result<Target, String> {
-        let input = text::unquoted(input);
-        let ms = match input.strip_suffix("ago") {
-            Some(age) => text::duration(age.trim())
-                .ok()
-                .map(|age| u128::from(now_ms).saturating_sub(age.as_millis()) as u64),
-            None => DateTime::parse_from_rfc3339(input)
-                .ok()
-                .map(|time| time.timestamp_millis().max(0) as u64),
-        };
-        match ms {
-            None => Err("expected a time with a zone, such as 2026-12-24T09:30:00Z, or an age, such as '5m ago'".into()),
-            Some(ms) if ms > now_ms => Err(format!("{} is in the future; it is now {}", format_time(ms), format_time(now_ms))),
-            Some(ms) => Ok(Target::Time(ms)),
-        }
+        parse_past_time(input, now_ms).map(Target::Time)
+    }
+}
+
+/// Parses a past time: RFC 3339 with a zone, or a duration followed by `ago`.
+pub fn parse_past_time(input: &str, now_ms: u64) -> Result<u64, String> {
+    let input = text::unquoted(input);
+    let ms = match input.strip_suffix("ago") {
+        Some(age) => text::duration(age.trim())
+            .ok()
+            .map(|age| u128::from(now_ms).saturating_sub(age.as_millis()) as u64),
+        None => DateTime::parse_from_rfc3339(input)
+            .ok()
+            .map(|time| time.timestamp_millis().max(0) as u64),
+    };
+    match ms {
+        None => Err("expected a time with a zone, such as 2026-12-24T09:30:00Z, or an age, such as '5m ago'".into()),
+        Some(ms) if ms > now_ms => Err(format!("{} is in the future; it is now {}", format_time(ms), format_time(now_ms))),
+        Some(ms) => Ok(ms),
     }
 }
 

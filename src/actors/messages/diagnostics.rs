@@ -12,7 +12,7 @@ use crate::api::cluster::CompressionStatus;
 use crate::api::health::ClusterHealth;
 use crate::metrics::BackupStatus;
 use crate::storage::kv::terms::Terms;
-use crate::types::{MemberAttributes, NodeId, Revision};
+use crate::types::{MemberAttributes, NodeId, QuotaUse, Revision, TokenDetails, TokenHash};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,6 +69,9 @@ pub trait Diagnostics: Send + Sync {
     /// Returns this node's Raft address, if the membership has another one.
     fn moved_to(&self) -> Option<String>;
     fn member_attributes(&self) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError>;
+    /// Returns the quotas by prefix with their use of a moment ago. After a start, some may be missing for a few seconds.
+    fn prefix_quotas(&self) -> Arc<Vec<QuotaUse>>;
+    fn token_details(&self) -> Result<BTreeMap<TokenHash, TokenDetails>, RequestError>;
     fn replica_report(
         self: Arc<Self>,
         local: Arc<LocalReplica>,

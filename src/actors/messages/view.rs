@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
@@ -10,7 +12,7 @@ pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
 pub use crate::storage::kv::{Measurement, Usage};
 pub use crate::storage::{without_blocking, without_large_values};
 use crate::types::{
-    Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
+    Key, KeyRange, Lease, LeaseId, Operation, Outcome, QuotaLimits, Record, RequestId, Revision,
 };
 
 /// An immutable state of the store at one revision. Reading never waits for a writer.
@@ -90,6 +92,11 @@ pub trait View: Send + Sync {
 
     /// Returns the keys of a lease in key order, starting after `after` if it is given.
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys;
+
+    /// Returns the quotas in the order of their prefixes. Like leases, they have no history.
+    fn quotas(&self) -> Result<Vec<(Bytes, QuotaLimits)>, RequestError> {
+        Ok(Vec::new())
+    }
 
     /// Returns the outcome that a retry of the write with this request id would get, or `None` if this state has
     /// applied no write with that id. If `operation` is `None`, the retry is assumed to have the same operation as the

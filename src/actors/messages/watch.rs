@@ -15,7 +15,8 @@ use futures_util::Stream;
 
 use super::{ChangeKind, RequestError};
 use crate::actors::watch::Share;
-use crate::types::{Key, KeyRange, Record, Revision};
+pub use crate::storage::kv::Change;
+use crate::types::{Authorship, Key, KeyRange, Record, Revision};
 
 /// Subscribes to the changes of a range in this node's applied state. All events are committed, but may arrive later
 /// than on other nodes.
@@ -71,6 +72,7 @@ pub struct Event {
     pub record: Option<Record>,
     /// The previous record, if a watcher requested it.
     pub previous: Option<Record>,
+    pub authorship: Authorship,
     /// The event's share of the memory budget for watchers.
     share: Option<Share>,
     plain: OnceLock<Bytes>,
@@ -78,15 +80,20 @@ pub struct Event {
 }
 
 impl Event {
-    pub fn new(
-        revision: Revision,
-        kind: ChangeKind,
-        key: Key,
-        record: Option<Record>,
-        previous: Option<Record>,
-    ) -> Event {
+    pub fn new(change: Change) -> Event {
+        let Change { revision, kind, key, record, previous, authorship } = change;
         let (plain, with_previous) = (OnceLock::new(), OnceLock::new());
-        Event { revision, kind, key, record, previous, share: None, plain, with_previous }
+        Event {
+            revision,
+            kind,
+            key,
+            record,
+            previous,
+            authorship,
+            share: None,
+            plain,
+            with_previous,
+        }
     }
 
     /// Attaches `share`, which is released when the event is dropped.

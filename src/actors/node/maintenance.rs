@@ -24,10 +24,10 @@ const LOGGED_PROBLEMS: [HealthCode; 2] =
     [HealthCode::BackupNotRunning, HealthCode::RootPasswordUnused];
 
 impl Node {
-    /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
+    /// Sets the size of the store from which this node, as leader, refuses writes that grow it. With 0, it uses the largest
+    /// setting of the other members, if they have any.
     pub fn set_quota(&self, quota_bytes: u64) {
         self.actors.storage.do_send(SetQuota { bytes: quota_bytes });
-        self.context.metrics.quota_bytes.set(quota_bytes);
     }
 
     /// Stops the store for a while, as a simulated fault.

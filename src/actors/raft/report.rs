@@ -1,5 +1,6 @@
 //! A member's report on itself, for the quorum check ([`super::survey`]) and the health of the cluster.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,17 @@ use crate::actors::messages::replica::NodeState;
 use crate::api::health::RunningTask;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::storage::identity::Standing;
-use crate::types::{AlarmKind, NodeId};
+use crate::types::{AlarmKind, NodeId, QuotaUse};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The time for which a fork of the backup is reported. It is the default retention of the lost writes.
 const FORK_REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
+
+/// The use of a prefix's quota from which it is reported, as in deploy/prometheus/alerts.yml, and the number of such reports.
+const FULL_PREFIX_PERCENT: u128 = 90;
+const MAX_FULL_PREFIXES: usize = 20;
 
 /// The state of one member. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -52,7 +57,9 @@ pub struct Report {
     pub fsync_ms: u64,
     pub is_full: bool,
     pub free_bytes: Option<u64>,
+    /// The quota in force, and the setting. Release 0.8 has only the first, which is its setting.
     pub quota_bytes: u64,
+    pub quota_setting_bytes: Option<u64>,
     pub used_bytes: u64,
     pub is_quota_reached: bool,
     pub is_quota_near: bool,
@@ -120,6 +127,38 @@ pub struct Leadership {
     pub recent_elections: usize,
     /// The time at which the backup has shown that the store went back, if that was recent.
     pub forked_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fullest_prefixes: Vec<FullPrefix>,
+}
+
+/// A limit of a prefix that is nearly reached.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FullPrefix {
+    /// The prefix, escaped.
+    pub prefix: String,
+    pub resource: String,
+    pub used: u64,
+    pub limit: u64,
+}
+
+impl FullPrefix {
+    /// Returns the limits that are nearly reached, the fullest first.
+    fn find(quotas: &[QuotaUse]) -> Vec<FullPrefix> {
+        let limits = quotas.iter().flat_map(|quota| quota.limited().map(move |it| (quota, it)));
+        let mut full = Vec::from_iter(limits.filter_map(|(quota, (resource, used, limit))| {
+            let percent = u128::from(used) * 100 / u128::from(limit.max(1));
+            (percent >= FULL_PREFIX_PERCENT).then_some((percent, quota, resource, used, limit))
+        }));
+        full.sort_by_key(|(percent, ..)| Reverse(*percent));
+        let reported = full.into_iter().take(MAX_FULL_PREFIXES);
+        Vec::from_iter(reported.map(|(_, quota, resource, used, limit)| FullPrefix {
+            prefix: quota.prefix.escape_ascii().to_string(),
+            resource: <&str>::from(resource).to_owned(),
+            used,
+            limit,
+        }))
+    }
 }
 
 /// The state of a member for which entries have waited too long.
@@ -192,6 +231,7 @@ impl Context {
             is_full: self.is_full(),
             free_bytes: Some(self.space.free_bytes()),
             quota_bytes: quota.limit_bytes(),
+            quota_setting_bytes: Some(quota.setting_bytes()),
             used_bytes: quota.used_bytes(),
             is_quota_reached: quota.is_reached(),
             is_quota_near: quota.is_near(),
@@ -255,6 +295,7 @@ impl Context {
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
             backup: self.backup.status.lock().clone(),
+            fullest_prefixes: FullPrefix::find(&self.space.quota.prefixes.load()),
             recent_elections: self.elections.count_recent(),
             forked_at_ms: self.reader.snapshot().forked_at_ms().ok().flatten().filter(|ms| {
                 u128::from(self.clock.unix_ms().abs_diff(*ms)) < FORK_REPORTED_FOR.as_millis()

@@ -24,7 +24,7 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::snapshot::{ReceiverState, SnapshotOffer};
-use crate::actors::messages::{Join, Members, Remove, RequestError, Trace, Transfer};
+use crate::actors::messages::{Join, Members, Remove, RequestError, Trace, Transfer, WritePhases};
 use crate::storage::backup::StreamPosition;
 use crate::types::{AskedBy, ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
@@ -298,6 +298,11 @@ pub enum Response {
     Forked,
     /// The node's intent, in JSON.
     Intent(String),
+    /// Like `Written`, with the times for which the write has waited.
+    WrittenSlowly {
+        outcome: Outcome,
+        phases: Box<WritePhases>,
+    },
 }
 
 /// A candidate's request for a vote or a pre-vote.

@@ -21,7 +21,9 @@ use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::tracker::ProposalTag;
 use crate::actors::admission::Path;
-use crate::actors::messages::{Destination, Origin, RequestError, Write, request_id_for_log};
+use crate::actors::messages::{
+    Destination, Origin, RequestError, Write, WritePhases, request_id_for_log,
+};
 use crate::metrics::InFlight;
 use crate::types::{Command, OLDEST_LIVE_LEVEL, Operation, Outcome};
 
@@ -220,11 +222,15 @@ async fn append(
         Path { latency: queue.commit_latency(), round_trip }
     });
     let attempt = raft.propose(command, tag, deadline).await;
+    let elapsed = proposed.elapsed();
+    if elapsed >= WritePhases::MIN_TIME {
+        raft.phases_since(proposed).report();
+    }
     if let Attempt::Done(_) = attempt {
         if let Some(transit) = transit {
             transit.note_applied();
         }
-        context.metrics.commit.observe(proposed.elapsed());
+        context.metrics.commit.observe(elapsed);
     } else {
         context.metrics.proposals_failed.inc();
     }

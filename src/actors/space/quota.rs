@@ -1,15 +1,18 @@
 //! The size quota: a limit on the pages that the store's current state uses, including its history but not its sessions.
 //!
-//! The leader compares its own size before it proposes a write, so the writes in flight may exceed the quota. Nothing is
-//! stored or replicated, and the condition ends as soon as the store is small enough.
+//! The leader compares its own size before it proposes a write, so the writes in flight may exceed the quota. The
+//! condition is not stored, and ends as soon as the store is small enough. Members publish their settings, and one that has none uses
+//! the largest of the others.
 //!
 //! A delete moves values into history and frees nothing by itself. History therefore gives way first: it may use half of
 //! the quota, and very little once the store is nearly full.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
+
 use crate::actors::messages::RequestError;
-use crate::types::Operation;
+use crate::types::{Operation, QuotaUse};
 
 /// The quota is divided by these to give the limit of history: normally, and while the store is nearly full.
 const HISTORY_DIVISOR: u64 = 2;
@@ -27,17 +30,29 @@ pub fn is_near_quota(used_bytes: u64, quota_bytes: u64) -> bool {
 /// The quota of a store, and its use.
 #[derive(Default)]
 pub struct Quota {
-    /// 0 means no limit.
+    /// This node's setting, and the limit in force. 0 means no limit.
+    setting_bytes: AtomicU64,
     limit_bytes: AtomicU64,
     used_bytes: AtomicU64,
     limits_history: AtomicBool,
     /// Whether the quota was reached at the last check.
     was_reached: AtomicBool,
+    /// The quotas by prefix, as the storage actor last published them.
+    pub prefixes: ArcSwap<Vec<QuotaUse>>,
 }
 
 impl Quota {
     pub fn new(limit_bytes: u64) -> Quota {
-        Quota { limit_bytes: limit_bytes.into(), ..Quota::default() }
+        let setting_bytes = limit_bytes.into();
+        Quota { setting_bytes, limit_bytes: limit_bytes.into(), ..Quota::default() }
+    }
+
+    pub(crate) fn change_setting(&self, bytes: u64) {
+        self.setting_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn setting_bytes(&self) -> u64 {
+        self.setting_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_limit(&self, bytes: u64) {

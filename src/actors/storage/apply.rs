@@ -92,6 +92,7 @@ impl Handler<Apply> for StorageActor {
         });
         let backpressure = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
         self.checkpoint_if_level_rose(ctx);
+        self.schedule_prefix_quotas(ctx);
         let pause = self.warmth.pause_after(started.elapsed());
         let rest = (!message.entries.is_empty()).then(|| (ctx.address(), message));
         Box::pin(async move {

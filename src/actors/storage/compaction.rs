@@ -127,6 +127,7 @@ impl StorageActor {
         self.publish_disk_requests();
         self.keep_warm(ctx);
         self.start_adding_totals(ctx);
+        self.schedule_prefix_quotas(ctx);
         let stats = self.kv.stats();
         let commits =
             stats.txn.saturating_sub(std::mem::replace(&mut self.last_checked_txn, stats.txn));

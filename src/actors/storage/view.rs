@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
     Usage, Version, View,
@@ -9,7 +11,7 @@ use crate::actors::messages::{
 use crate::eventual::Stamp;
 use crate::storage::kv::{HistoryError, KvSnapshot, Records, Versions};
 use crate::types::{
-    Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
+    Key, KeyRange, Lease, LeaseId, Operation, Outcome, QuotaLimits, Record, RequestId, Revision,
 };
 
 /// A pinned state, as the client APIs read it.
@@ -122,6 +124,10 @@ impl View for PinnedView {
 
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
         lease_keys(&self.0, id, after)
+    }
+
+    fn quotas(&self) -> Result<Vec<(Bytes, QuotaLimits)>, RequestError> {
+        self.0.quotas().map_err(storage_error)
     }
 
     fn session_outcome(

@@ -3,15 +3,17 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
     Usage, Version, View,
 };
 use crate::storage::error::StorageError;
-use crate::storage::kv::KvSnapshot;
+use crate::storage::kv::{Change, KvSnapshot};
 use crate::types::{
-    Expiry, Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
-    TxnResult,
+    Expiry, Key, KeyRange, Lease, LeaseId, Operation, Outcome, QuotaLimits, Record, RequestId,
+    Revision, TxnResult,
 };
 
 /// The number of milliseconds by which the log clock is ahead of wall-clock time.
@@ -33,6 +35,13 @@ impl ClockOffset {
             Expiry::At { ms } => Expiry::At { ms: self.wall_ms(ms) },
             Expiry::Never | Expiry::WithLease(_) => expiry,
         }
+    }
+
+    pub fn change(self, mut change: Change) -> Change {
+        for record in change.record.iter_mut().chain(&mut change.previous) {
+            record.end = self.expiry(record.end);
+        }
+        change
     }
 
     pub fn record(self, record: Record) -> Record {
@@ -153,6 +162,10 @@ impl View for WallClockView {
 
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
         self.view.lease_keys(id, after)
+    }
+
+    fn quotas(&self) -> Result<Vec<(Bytes, QuotaLimits)>, RequestError> {
+        self.view.quotas()
     }
 
     fn session_outcome(

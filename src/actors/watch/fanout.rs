@@ -193,9 +193,8 @@ impl Fanout {
         clock_offset: ClockOffset,
         round: &mut Round<'_>,
     ) {
-        let Change { revision, key, kind, record, previous } = change;
-        let [record, previous] = [record, previous].map(|it| it.map(|it| clock_offset.record(it)));
-        let event = Event::new(revision, kind, key, record, previous);
+        let revision = change.revision;
+        let event = Event::new(clock_offset.change(change));
         let len_bytes = event.len_bytes();
         let event = Arc::new(event.with_share(self.memory.share(len_bytes)));
         round.events += 1;

@@ -28,7 +28,7 @@ use crate::actors::messages::{Batch, Event, RequestError, Watch, WatchStream};
 use crate::actors::storage::ClockOffset;
 use crate::metrics::{Limit, Metrics};
 use crate::storage::error::StorageError;
-use crate::storage::kv::{Change, ChangeId, ChangeStep, KvReader, KvSnapshot};
+use crate::storage::kv::{ChangeId, ChangeStep, KvReader, KvSnapshot};
 use crate::types::Revision;
 
 /// Events, and bytes of events, that a feed reads from history at a time. They are not shared with other watchers. The encoding of a
@@ -202,10 +202,7 @@ impl WatcherFeed {
             && let ChangeStep::Change(change) =
                 changes.next_wanted(wanted).map_err(storage_error)?
         {
-            let Change { revision, key, kind, record, previous } = change;
-            let [record, previous] =
-                [record, previous].map(|it| it.map(|it| clock_offset.record(it)));
-            let event = Event::new(revision, kind, key, record, previous);
+            let event = Event::new(clock_offset.change(change));
             len_bytes += event.len_bytes();
             // The next event is probably of the same size.
             is_full = len_bytes + event.len_bytes() > CHUNK_BYTES;

@@ -90,7 +90,7 @@ pub(crate) fn size_or_zero<T: TryFrom<u64>>(
 }
 
 /// Parses a size with an optional unit. Returns `None` if it does not begin with a digit, or is less than one byte without being 0.
-fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
+pub fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
     // Text from a web page may have a non-breaking space before the unit.
     let text = text.trim_prefix('+').replace(char::is_whitespace, " ");
     let is_digit = |character: char| character.is_ascii_digit();

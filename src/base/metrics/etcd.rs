@@ -8,7 +8,7 @@ use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::{GrpcMetrics, Metrics};
+use super::{GrpcMetrics, Metrics, TenantSeries};
 
 impl Metrics {
     /// Encodes the response body of `/metrics` on the etcd port. `version` is the reported version of etcd.
@@ -16,8 +16,9 @@ impl Metrics {
         &self,
         grpc: &GrpcMetrics,
         version: &'static str,
+        tenants: Option<TenantSeries>,
     ) -> Result<String, fmt::Error> {
-        let (mut text, sample) = self.encode_own()?;
+        let (mut text, sample) = self.encode_own(tenants)?;
         let mut registry = Registry::default();
         self.register_gauges(&mut registry);
         self.register_counters(&mut registry);

@@ -19,6 +19,9 @@ const BLOCKING_PERIOD: Duration = Duration::from_mins(1);
 /// The time for which the health report lists a limit.
 const REPORT_PERIOD: Duration = Duration::from_mins(10);
 
+/// The number of users that the report of a limit names.
+const MAX_NAMED_USERS: usize = 8;
+
 /// The wait for memory from which a request counts as starved.
 const STARVATION_TIME: Duration = Duration::from_secs(3);
 
@@ -94,6 +97,8 @@ limits! {
     TxnOps("txn_ops", "operations in a transaction",
         "Raise `limits.max_txn_ops` (`--max-txn-ops` in etcd mode), or split the transaction."),
     Leases("leases", "leases", "Find the client that grants leases without revoking them."),
+    UserShare("user_share", "one user's share of the leases, or of the watches and streams",
+        "The rest is kept for other users. Find the client that opens them without closing them."),
     LeaseKeys("lease_keys", "keys of one lease", "Spread the keys over several leases."),
     Accounts("accounts", "users, roles, permissions or tokens", "Remove those that are no longer needed."),
 }
@@ -132,26 +137,53 @@ pub(super) struct LimitEvents(Mutex<BTreeMap<Limit, Occurrence>>);
 struct Occurrence {
     at: Instant,
     next_log_line: Instant,
+    /// The users who have last reached it, and when; the most recent last.
+    users: Vec<(Box<str>, Instant)>,
+}
+
+impl Occurrence {
+    fn record_user(&mut self, user: &str) {
+        let known = self.users.iter().position(|(name, _)| **name == *user);
+        let name = known.map_or_else(|| user.into(), |position| self.users.remove(position).0);
+        self.users.push((name, self.at));
+        self.users.drain(..self.users.len().saturating_sub(MAX_NAMED_USERS));
+    }
+
+    /// Describes the limit, with the users who have reached it recently.
+    fn describe(&self, limit: Limit, now: Instant) -> String {
+        let recent = self.users.iter().rev().filter(|(_, at)| now - *at < REPORT_PERIOD);
+        match &Vec::from_iter(recent.map(|(name, _)| &**name))[..] {
+            [] => limit.to_string(),
+            [name] => format!("{limit} (user {name})"),
+            names => format!("{limit} (users {})", names.join(", ")),
+        }
+    }
 }
 
 impl LimitEvents {
-    /// Records an occurrence, and returns whether to log it.
-    fn record(&self, limit: Limit, now: Instant) -> bool {
+    /// Records an occurrence, and returns its description if that is to be logged.
+    fn record(&self, limit: Limit, user: Option<&str>, now: Instant) -> Option<String> {
         let mut events = self.0.lock();
-        let last = events.entry(limit).or_insert(Occurrence { at: now, next_log_line: now });
+        let first = || Occurrence { at: now, next_log_line: now, users: Vec::new() };
+        let last = events.entry(limit).or_insert_with(first);
         last.at = now;
-        let is_due = now >= last.next_log_line;
-        if is_due {
+        user.inspect(|user| last.record_user(user));
+        (now >= last.next_log_line).then(|| {
             last.next_log_line = now + LOG_INTERVAL;
-        }
-        is_due
+            last.describe(limit, now)
+        })
     }
 }
 
 impl Metrics {
     /// Reports that a limit is reached now, by the runtime's clock.
     pub fn limit_reached(&self, limit: Limit) {
-        self.limit_reached_at(limit, tokio::time::Instant::now().into_std());
+        self.limit_reached_at(limit, None, tokio::time::Instant::now().into_std());
+    }
+
+    /// Works like [`Metrics::limit_reached`] for a limit of each user. The log and the health report name the user.
+    pub fn limit_reached_by(&self, limit: Limit, user: &str) {
+        self.limit_reached_at(limit, Some(user), tokio::time::Instant::now().into_std());
     }
 
     /// Waits for `work`, and reports `limit` after each `interval` that it takes.
@@ -175,21 +207,22 @@ impl Metrics {
         self.reporting(Limit::MemoryWait, STARVATION_TIME, taking).await
     }
 
-    fn limit_reached_at(&self, limit: Limit, now: Instant) {
+    fn limit_reached_at(&self, limit: Limit, user: Option<&str>, now: Instant) {
         self.observe_rejected(limit.label());
-        if self.limit_events.record(limit, now) {
-            log::warn!(target: "conuredb::limits", "reached the limit on {limit}. {}", limit.remedy());
+        if let Some(description) = self.limit_events.record(limit, user, now) {
+            log::warn!(target: "conuredb::limits", "reached the limit on {description}. {}", limit.remedy());
         }
     }
 
     /// Returns the limits that were reached recently.
     pub fn reached_limits(&self, now: Instant) -> Vec<ReachedLimit> {
         let events = self.limit_events.0.lock();
-        let ages =
-            events.iter().map(|(limit, last)| (limit, now.saturating_duration_since(last.at)));
-        ages.filter(|(_, age)| *age < REPORT_PERIOD)
-            .map(|(limit, age)| ReachedLimit {
-                description: limit.to_string(),
+        let ages = events
+            .iter()
+            .map(|(limit, last)| (limit, last, now.saturating_duration_since(last.at)));
+        ages.filter(|(.., age)| *age < REPORT_PERIOD)
+            .map(|(limit, last, age)| ReachedLimit {
+                description: last.describe(*limit, now),
                 remedy: limit.remedy().to_owned(),
                 seconds_ago: age.as_secs(),
                 is_blocking: limit.is_blocking() && age < BLOCKING_PERIOD,
@@ -206,10 +239,10 @@ mod tests {
     #[test]
     fn each_limit_is_logged_once_per_interval() {
         let (events, now) = (LimitEvents::default(), Instant::now());
-        let logged =
-            [Limit::Reads, Limit::Reads, Limit::Writes].map(|limit| events.record(limit, now));
+        let logged = [Limit::Reads, Limit::Reads, Limit::Writes]
+            .map(|limit| events.record(limit, None, now).is_some());
         assert_eq!(logged, [true, false, true]);
-        assert!(events.record(Limit::Reads, now + LOG_INTERVAL));
+        assert!(events.record(Limit::Reads, None, now + LOG_INTERVAL).is_some());
     }
 
     #[test]
@@ -217,11 +250,22 @@ mod tests {
         let (metrics, now) = (Metrics::new("test"), Instant::now());
         let blocking =
             |at| Vec::from_iter(metrics.reached_limits(at).iter().map(|it| it.is_blocking));
-        metrics.limit_reached_at(Limit::Watchers, now);
-        metrics.limit_reached_at(Limit::Writes, now);
+        metrics.limit_reached_at(Limit::Watchers, None, now);
+        metrics.limit_reached_at(Limit::Writes, None, now);
         assert_eq!(blocking(now), [true, false]);
         assert_eq!(blocking(now + BLOCKING_PERIOD), [false, false]);
         assert!(blocking(now + REPORT_PERIOD).is_empty());
+    }
+
+    #[test]
+    fn report_names_the_users_who_reached_a_limit_recently() {
+        let (metrics, now) = (Metrics::new("test"), Instant::now());
+        for (user, at) in [("ada", now), ("bob", now), ("ada", now + REPORT_PERIOD / 2)] {
+            metrics.limit_reached_at(Limit::Rate, Some(user), at);
+        }
+        let description = |at| metrics.reached_limits(at).remove(0).description;
+        assert!(description(now + REPORT_PERIOD / 2).ends_with("per second (users ada, bob)"));
+        assert!(description(now + REPORT_PERIOD).ends_with("per second (user ada)"));
     }
 
     #[test]

@@ -206,7 +206,8 @@ impl Measured {
 impl Size {
     fn add(&mut self, (key, record, value_bytes): &Row, query: &RangeQuery) {
         let field_bytes = |len_bytes: usize| 1 + encoded_len_varint(len_bytes as u64) + len_bytes;
-        let without_value = Record { value: Bytes::new(), ..*record };
+        let without_value =
+            Record { value: Bytes::new(), authorship: Default::default(), ..*record };
         let mut len_bytes = KeyValue::of(key.clone().into_bytes(), without_value).encoded_len();
         if query.with_values && *value_bytes > 0 {
             len_bytes += field_bytes(*value_bytes);

@@ -16,7 +16,8 @@ use super::probes;
 use crate::etcd::cluster::members::{self, CLUSTER_VERSION, VERSION};
 use crate::etcd::error::http_status;
 use crate::etcd::rpc::call::Call;
-use crate::frontend::{node, top};
+use crate::frontend::access_control::RequiredPermission::Monitor;
+use crate::frontend::{access_control, node, top};
 use crate::metrics;
 
 pub(crate) const JSON: &str = "application/json";
@@ -79,7 +80,13 @@ pub(crate) async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
             let accept =
                 request.headers.get_all(header::ACCEPT).iter().flat_map(HeaderValue::to_str);
             let format = metrics::Format::negotiate(accept, metrics::Format::Classic);
-            match call.frontend().metrics.encode_for_etcd(&call.etcd.grpc_metrics, VERSION) {
+            // Without users, the other ports may still be protected by certificates or by their addresses.
+            let is_public =
+                call.client.is_for_monitoring && access_control::is_auth_disabled(call.frontend());
+            let may_monitor = access_control::reauthorize(call.frontend(), Monitor).is_ok();
+            let tenants = (may_monitor && !is_public).then(|| call.frontend().tenant_series());
+            let grpc = &call.etcd.grpc_metrics;
+            match call.frontend().metrics.encode_for_etcd(grpc, VERSION, tenants) {
                 Ok(metrics) => {
                     reply(StatusCode::OK, format.content_type(), full_body(format.convert(metrics)))
                 }

@@ -346,6 +346,10 @@ async fn admit(
         })?;
     }
     if endpoint == Endpoint::Metrics && call.etcd.options.policy.has_open_metrics {
+        if credential.is_some() || client.certificate.is_some() {
+            // A caller whose credentials fail gets only the series that name nobody.
+            drop(access_control::authenticate(credentials, required, call.frontend()).await);
+        }
         return Ok(());
     }
     if endpoint.needs_current_state()

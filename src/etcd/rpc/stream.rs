@@ -32,10 +32,10 @@ use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
+use crate::frontend::admission::StreamPermit;
 use crate::frontend::admission::Subscription;
 use crate::frontend::stall_timeout::StallTimeout;
 use crate::frontend::trace;
-use crate::memory::Charge;
 
 /// The largest request message of a stream, as in etcd. A larger one ends the stream with all its watches.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
@@ -174,7 +174,7 @@ impl StreamingCall {
         &self,
         handler: impl FnOnce(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
         requests: RequestStream<Q>,
-        memory: Charge,
+        memory: StreamPermit,
     ) -> ResponseStream<A>
     where
         A: Send + 'static,

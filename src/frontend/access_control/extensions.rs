@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::super::{Frontend, trace};
 use super::caller::Credential;
 use super::tokens::PresentedToken;
-use super::{AuthenticatedCaller, Permissions, Principal};
+use super::{AuthenticatedCaller, Permissions, Principal, token_use};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 use crate::types::{
@@ -50,9 +50,10 @@ pub(crate) fn record_stream_use(state: &Frontend) {
     record_use(&trace::caller(), state);
 }
 
-/// Schedules the extension of the caller's token, if it is a sliding one that needs it.
+/// Records the use of the caller's token, and schedules its extension if it is a sliding one that needs it.
 pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     let Credential::Token(token) = &caller.by else { return };
+    token_use::record(token, state);
     let Some((extension, time_left)) = token.due_extension(state) else { return };
     let mut pending = state.token_extensions.0.lock();
     if pending.extensions.len() >= MAX_EXTENDED_TOKENS {

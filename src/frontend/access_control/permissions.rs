@@ -155,6 +155,9 @@ impl Permissions {
                 })
             }
             Operation::Access(change) => self.check_change(change),
+            Operation::SetQuota { .. } => {
+                self.require(self.granted().is_admin, || "change quotas".to_owned())
+            }
             Operation::Compact { .. } => {
                 let is_allowed = self.granted().may_operate();
                 self.require(is_allowed, || "compact the history".to_owned())
@@ -171,6 +174,8 @@ impl Permissions {
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
             | Operation::RecordFork { .. }
+            | Operation::SetMemberQuota { .. }
+            | Operation::RecordTokenUse { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
@@ -216,7 +221,10 @@ impl Permissions {
     pub(super) fn check_change(&self, change: &AccessChange) -> Result<(), RequestError> {
         let is_own = match (change, &self.caller().who) {
             (_, Principal::User(user_name)) if user_name == ANONYMOUS => false,
-            (AccessChange::AddToken { user, .. }, Principal::User(user_name)) => user == user_name,
+            (
+                AccessChange::AddToken { user, .. } | AccessChange::AddLabeledToken { user, .. },
+                Principal::User(user_name),
+            ) => user == user_name,
             (AccessChange::RemoveToken { hash }, Principal::User(user_name)) => {
                 self.access().tokens.get(hash).is_some_and(|token| token.user == *user_name)
             }

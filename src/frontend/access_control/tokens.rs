@@ -226,7 +226,9 @@ impl SigningKeys {
 /// A token that a request presented, with the state against which it was verified.
 #[derive(Debug)]
 pub struct PresentedToken {
-    hash: TokenHash,
+    pub(super) hash: TokenHash,
+    /// The time from which a use is to be recorded again, on the log clock (`token_use`).
+    pub(super) next_use_ms: AtomicU64,
     /// The entry in [`Access::tokens`]: the token's own, or that of its signing key.
     pub(super) entry: Token,
     pub(super) origin: Origin,
@@ -304,6 +306,7 @@ impl PresentedToken {
         let entry_expiry_ms = if entry.expires_at_ms == 0 { u64::MAX } else { entry.expires_at_ms };
         let token = PresentedToken {
             hash,
+            next_use_ms: AtomicU64::new(if signed.is_some() { u64::MAX } else { 0 }),
             entry,
             origin,
             parent,

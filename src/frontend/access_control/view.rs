@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Permissions, Principal};
 use crate::eventual::Stamp;
 use crate::frontend::Frontend;
-use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
+use crate::types::{Key, KeyRange, Lease, LeaseId, QuotaLimits, Record, Revision};
 use conure_node::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
     Usage, View,
@@ -91,6 +93,14 @@ impl View for RestrictedView {
             Ok(()) => self.view.leases(after),
             Err(refusal) => Box::new(std::iter::once(Err(refusal))),
         }
+    }
+
+    /// Returns only the quotas of the prefixes that the caller may read.
+    fn quotas(&self) -> Result<Vec<(Bytes, QuotaLimits)>, RequestError> {
+        self.permissions.check_not_revoked()?;
+        let (mut quotas, granted) = (self.view.quotas()?, self.permissions.granted());
+        quotas.retain(|(prefix, _)| granted.may_read(&KeyRange::prefix(prefix.clone())));
+        Ok(quotas)
     }
 
     /// Returns only the keys that the caller may read. A user who knows its id can see a lease, but not the names of

@@ -72,11 +72,8 @@ impl ClientMemory {
         is_spare.then(|| self.try_enlarge_buffer(len_bytes))?
     }
 
-    pub(crate) fn subscribe(
-        &self,
-        kind: Subscription,
-        metrics: &Metrics,
-    ) -> Result<Charge, Refusal> {
+    /// Returns the memory that a subscription takes, and the most that may then be in use.
+    pub(super) fn cost_of(&self, kind: Subscription) -> (usize, usize) {
         let limit_bytes = self.pool.limit_bytes();
         let (len_bytes, reserve_bytes) = match kind {
             Subscription::Watch { key_bytes } => {
@@ -86,7 +83,15 @@ impl ClientMemory {
             Subscription::OtherStream => (self.costs.stream, limit_bytes / 16),
             Subscription::Value { len_bytes } => (len_bytes, limit_bytes / 4),
         };
-        let max_bytes = limit_bytes - reserve_bytes;
+        (len_bytes, limit_bytes - reserve_bytes)
+    }
+
+    pub(crate) fn subscribe(
+        &self,
+        kind: Subscription,
+        metrics: &Metrics,
+    ) -> Result<Charge, Refusal> {
+        let (len_bytes, max_bytes) = self.cost_of(kind);
         let from_idle_connections = || {
             let excess_bytes = (self.pool.used_bytes() + len_bytes).saturating_sub(max_bytes);
             self.connections.free_memory(excess_bytes).then(|| {
@@ -100,7 +105,7 @@ impl ClientMemory {
             Refusal::Overloaded(format!(
                 "this node has reached its memory limit for connections, streams and watches ({} MiB); use another \
                  member, or give the node more memory",
-                limit_bytes >> 20
+                self.pool.limit_bytes() >> 20
             ))
         })
     }

@@ -12,6 +12,7 @@ use super::totals::Totals;
 use crate::api::top::{Grouping, TopEntry};
 use crate::frontend::request_key::RequestKey;
 use crate::frontend::trace::RequestContext;
+use crate::metrics::UserCounters;
 use crate::sync::Mutex;
 use conure_node::actors::messages::RequestError;
 
@@ -60,6 +61,8 @@ pub(crate) struct StreamLoad {
     request: OpenRequest,
     /// Set if the time of the stream counts.
     slot: Option<Slot>,
+    /// The metrics of its user, which count it at all times.
+    user: Option<Arc<UserCounters>>,
 }
 
 /// The place of a request in the tables.
@@ -87,10 +90,14 @@ impl Sampler {
     }
 
     /// Begins to count a stream. Its time counts only if the request has a `busy_since`.
-    pub(crate) fn register_stream(self: &Arc<Self>, mut request: OpenRequest) -> StreamLoad {
+    pub(crate) fn register_stream(
+        self: &Arc<Self>,
+        mut request: OpenRequest,
+        user: Option<Arc<UserCounters>>,
+    ) -> StreamLoad {
         let slot = request.busy_since.map(|_| self.insert(request.clone()));
         request.busy_since = None;
-        StreamLoad { sampler: self.clone(), request, slot }
+        StreamLoad { sampler: self.clone(), request, slot, user }
     }
 
     fn insert(&self, request: OpenRequest) -> Slot {
@@ -144,18 +151,25 @@ impl Drop for Registration<'_> {
 }
 
 impl StreamLoad {
-    /// Returns whether a sample is in progress. Otherwise nothing needs to be measured.
-    pub(crate) fn is_sampled(&self) -> bool {
-        self.sampler.is_active.load(Ordering::Relaxed)
+    /// Returns whether the stream has a user or a sample is in progress. Otherwise nothing needs to be measured.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.user.is_some() || self.sampler.is_active.load(Ordering::Relaxed)
     }
 
     /// Counts a further request on the stream.
     pub(crate) fn add_request(&self, len_bytes: usize) {
+        if let Some(user) = &self.user {
+            user.requests.inc();
+            user.bytes.inc_by(len_bytes as u64);
+        }
         self.sampler.count(&self.request, 1, len_bytes as u64, None);
     }
 
     /// Counts a part of the response. `key` is set if the part concerns another key than the request.
     pub(crate) fn add_response(&self, len_bytes: usize, key: Option<&Bytes>) {
+        if let Some(user) = &self.user {
+            user.bytes.inc_by(len_bytes as u64);
+        }
         self.sampler.count(&self.request, 0, len_bytes as u64, key);
     }
 }

@@ -14,7 +14,9 @@ use tokio::time::timeout;
 
 use crate::frontend::node::read_unrestricted;
 use crate::frontend::reads::Reads;
+use crate::http::access_control::RequiredPermission;
 use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::kv::history;
 use crate::http::kv::item::write_record;
 use crate::http::protocol::headers::NDJSON;
 use crate::http::protocol::reply::Reply;
@@ -60,11 +62,21 @@ pub(crate) async fn keys(params: Params, request: &HttpRequest, state: &State) -
         timeout: state.options.barrier_timeout,
         forward: true,
     };
-    let current = read_unrestricted(read, state.admission.backup()?, state).await;
+    // Whoever may read the keys gets them from the history, like a scan, and does not take the permits of backups.
+    let may_back_up = access_control::reauthorize(state, RequiredPermission::Backup).is_ok();
+    if !may_back_up {
+        access_control::check_read(state, &range).map_err(Problem::without_request)?;
+    }
+    let permit = if may_back_up { state.admission.backup()? } else { state.admission.read()? };
+    let current = read_unrestricted(read, permit, state).await;
     let (current, permit) = current.map_err(|error| Problem::from_node(error, request))?;
     let source = find_source(&params, &range, &current, state).await?;
     let (lines, mut receiver) = mpsc::channel(1);
-    let revoked = access_control::backup_revocation(state);
+    let revoked = if may_back_up {
+        access_control::backup_revocation(state).left_future()
+    } else {
+        access_control::revocation(state, range.clone()).right_future()
+    };
     let reads = state.reads.clone();
     rt::spawn(async move {
         let last_line = tokio::select! {
@@ -101,21 +113,13 @@ async fn find_source(
                 return Err(Problem::new(Code::RevisionInFuture, detail).with("revision", newest));
             }
         },
-        (None, Some(at)) => {
-            let now_ms = current.now_ms.max(state.gateway.security.wall.unix_ms());
-            Target::parse_time(&String::from_utf8_lossy(&at), now_ms)
-                .map_err(|why| Problem::parameter("at", why))?
-        }
+        (None, Some(at)) => Target::Time(history::parse_time(&at, current, state)?),
         _ => return Err(Problem::parameter("revision, at", "give exactly one of them")),
     };
     let oldest = current.view.oldest_revision();
     let mut choices = None;
     if let Target::Time(ms) = target {
-        let input = (ms, range.clone());
-        let bounds = state
-            .reads
-            .run(&current.view, &input, |view, (ms, range)| view.revisions_at(*ms, range));
-        let (first, last) = bounds.await.map_err(Problem::without_request)?;
+        let (first, last) = history::revisions_at(ms, range, current, state).await?;
         if first == Some(last)
             && let Ok(view) = current.view.at(last)
         {
@@ -139,6 +143,13 @@ async fn find_source(
         };
         return Err(Problem::new(Code::Refused, detail));
     };
+    if access_control::reauthorize(state, RequiredPermission::Backup).is_err() {
+        let choices = choices.unwrap_or_else(|| format!("give a revision from {oldest} on"));
+        let detail = format!(
+            "permission denied: {target} needs the continuous backup, and so the backup permission; ask an admin, or {choices}"
+        );
+        return Err(Problem::new(Code::Forbidden, detail));
+    }
     let started = restorer.send(RestorePast { target, current: current.view.revision() }).await;
     started.unwrap_or_else(|_| Err(RequestError::closing())).map(Source::Backup).map_err(
         |mut error| {

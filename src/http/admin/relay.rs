@@ -59,7 +59,9 @@ async fn execute_here(request: NodeRequest, state: &Frontend) -> Result<String, 
             None => health::health(state).await?.to_string(),
         },
         // Writing to a string cannot fail.
-        NodeRequest::Metrics => state.metrics.encode().unwrap_or_default(),
+        NodeRequest::Metrics => {
+            state.metrics.encode_with(Some(state.tenant_series())).unwrap_or_default()
+        }
         NodeRequest::Compact => compact::start(state).await?.to_string(),
         NodeRequest::Top { by, duration } => {
             serde_json::json!(top::of_node(top::Query { by, duration }, state).await?).to_string()

@@ -21,11 +21,14 @@ use crate::http::{State, client_certificate, kv, kvs, node, trace};
 use crate::text;
 use crate::types::{
     ACCOUNT_NAME_RULE, ADMIN, Access, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS,
-    MAX_PREFIX_BYTES, MAX_PREFIXES, Operation, Outcome, hash_of, is_account_name, token_id,
+    MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_TOKENS_OF_USER, Operation, Outcome, TokenDetails, hash_of,
+    is_account_name, since, token_id,
 };
 
 /// The maximum body size. It fits a role with the maximum number of prefixes, of 60 bytes each.
 const MAX_BODY_BYTES: usize = 1024 * 1024;
+
+const MAX_LABEL_BYTES: usize = 128;
 
 /// `POST /login`: exchanges a password or certificate for a token.
 pub(crate) async fn login(
@@ -49,6 +52,9 @@ pub(crate) async fn login(
     let ttl = requested.ttl.as_deref().map(text::duration).transpose();
     let ttl = ttl.map_err(|detail| Problem::new(Code::BadBody, detail.to_string()).at("ttl"))?;
     trace::record_subject(&user);
+    if let Some(label) = &requested.label {
+        check_label(label, state).await?;
+    }
     let to_ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let (requested_ms, default_ms) = (ttl.map(to_ms), to_ms(tokens::DEFAULT_TTL));
     let parent = Parent::of_request(state)?;
@@ -57,26 +63,42 @@ pub(crate) async fn login(
         None => requested_ms.unwrap_or(default_ms),
     };
     let IssuedToken { token, expires_at_ms } =
-        issue_token(&user, ttl_ms, parent.as_ref(), request, state).await?;
+        issue_token(&user, ttl_ms, requested.label, parent.as_ref(), request, state).await?;
     let expires_at_ms = parent.map_or(expires_at_ms, |it| expires_at_ms.min(it.expires_at_ms));
-    let id = token_id(&hash_of(&token));
-    let mut document = serde_json::json!(api::LoggedIn { user, token, expires_at_ms });
-    document["token_id"] = id.into();
-    Ok(Reply::json(&document))
+    let token_id = token_id(&hash_of(&token));
+    Ok(Reply::sorted_json(&api::LoggedIn { user, token, token_id, expires_at_ms }))
+}
+
+async fn check_label(label: &str, state: &State) -> Result<(), Problem> {
+    if !(1..=MAX_LABEL_BYTES).contains(&label.len()) || !label.chars().all(text::is_displayable) {
+        let detail = format!("must be 1 to {MAX_LABEL_BYTES} bytes without control characters");
+        return Err(Problem::new(Code::BadBody, detail).at("label"));
+    }
+    if state.gateway.replica.is_some() {
+        let detail = "a KVS node does not store tokens, so they have no labels; omit the label";
+        return Err(Problem::new(Code::Refused, detail));
+    }
+    Ok(node::require_level(since::TOKEN_DETAILS, "labels", state).await?)
 }
 
 /// Issues a stored token, which is listed and can be revoked individually, or a signed token if the user's quota of
-/// stored tokens is used up.
+/// stored tokens is used up. A token with a label is always stored.
 async fn issue_token(
     user: &str,
     ttl_ms: u64,
+    label: Option<String>,
     parent: Option<&Parent>,
     request: &HttpRequest,
     state: &State,
 ) -> Result<IssuedToken, Problem> {
     let token = tokens::generate(state, parent);
     let hash = hash_of(&token);
-    let add_token = AccessChange::AddToken { hash, user: user.to_owned(), ttl_ms };
+    // A TTL of 0 means that the token never expires.
+    let must_be_stored = ttl_ms == 0 || label.is_some();
+    let add_token = match label {
+        None => AccessChange::AddToken { hash, user: user.to_owned(), ttl_ms },
+        Some(label) => AccessChange::AddLabeledToken { hash, user: user.to_owned(), ttl_ms, label },
+    };
     access_control::check_change(state, &add_token)?;
     let sign = async || -> Result<Option<IssuedToken>, Problem> {
         // Catch up first: a lagging node could sign with a key that has been revoked.
@@ -89,8 +111,7 @@ async fn issue_token(
         })
     };
     let now_ms = (state.security.log_ms)();
-    // A TTL of 0 means that the token never expires. Such a token is always stored.
-    if ttl_ms != 0
+    if !must_be_stored
         && (state.has_users_file() || !state.security.access().has_token_quota(user, now_ms))
         && let Some(issued) = sign().await?
     {
@@ -99,7 +120,7 @@ async fn issue_token(
     match propose(add_token, request, state).await? {
         Ok(()) => {}
         Err(AccessRefusal::TooMany) => {
-            let signed = if ttl_ms == 0 { None } else { sign().await? };
+            let signed = if must_be_stored { None } else { sign().await? };
             return signed.ok_or_else(|| token_limit_problem(user, ttl_ms));
         }
         Err(refusal) => return Err(refusal_to_problem(&refusal)),
@@ -112,16 +133,16 @@ async fn issue_token(
 /// Returns the error for [`AccessRefusal::TooMany`] when a token is issued. The refusal's own message is not used,
 /// because it is about users and roles.
 fn token_limit_problem(user: &str, ttl_ms: u64) -> Problem {
-    // Once the user's quota is used up, an expiring token is signed instead of stored, so only the cluster's limit can
-    // refuse it.
     let reason = if ttl_ms == 0 {
         format!(
             "the limit of {MAX_PERMANENT_TOKENS} non-expiring tokens per user, or the cluster's limit on stored \
              tokens, is reached; remove one with `token remove`, or set a ttl"
         )
     } else {
-        "the cluster's limit on stored tokens is reached; remove some with `token remove`, or wait until some expire"
-            .to_owned()
+        format!(
+            "the cluster's limit on stored tokens is reached, or for one with a label that of {MAX_TOKENS_OF_USER} expiring \
+             tokens per user; remove some with `token remove`, or wait until some expire"
+        )
     };
     Problem::new(Code::Refused, format!("cannot store another token for {user}: {reason}"))
 }
@@ -143,7 +164,7 @@ pub(crate) fn who_am_i(state: &State) -> Reply {
 }
 
 /// `GET /access`: returns all users, roles and tokens, as applied on this node.
-pub(crate) fn list(state: &State) -> Reply {
+pub(crate) fn list(state: &State) -> HandlerResult {
     let access = state.security.access();
     let users = access.users.iter().map(|(name, user)| api::User {
         name: name.clone(),
@@ -151,17 +172,20 @@ pub(crate) fn list(state: &State) -> Reply {
         has_password: user.password.is_some(),
         rate: user.rate.map(NonZeroU32::get),
     });
-    let tokens = tokens::listed_entries(&access).map(|(hash, token)| api::Token {
-        id: token_id(hash),
-        user: token.user.clone(),
-        expires_at_ms: token.expires_at_ms,
+    let mut details =
+        state.gateway.diagnostics.token_details().map_err(Problem::without_request)?;
+    let tokens = tokens::listed_entries(&access).map(|(hash, token)| {
+        let TokenDetails { label, created_at_ms, last_used_at_ms } =
+            details.remove(hash).unwrap_or_default();
+        let (id, user, expires_at_ms) = (token_id(hash), token.user.clone(), token.expires_at_ms);
+        api::Token { id, user, expires_at_ms, label, created_at_ms, last_used_at_ms }
     });
-    Reply::sorted_json(&api::Access {
+    Ok(Reply::sorted_json(&api::Access {
         users: users.collect(),
         roles: access.roles.clone(),
         ranges: range_permissions(&access).collect(),
         tokens: tokens.collect(),
-    })
+    }))
 }
 
 /// Returns the permissions of all roles on ranges that are not prefixes.

@@ -78,7 +78,7 @@ pub(crate) fn document() -> Value {
         "tags": [
             { "name": "keys", "description": "Keys, ranges, transactions and watches." },
             { "name": "leases", "description": "Leases: TTLs that are shared by many keys." },
-            { "name": "access", "description": "Authentication, users, roles and tokens." },
+            { "name": "access", "description": "Authentication, users, roles, tokens and quotas." },
             { "name": "upkeep", "description": "Maintenance: backups and compaction of the database file." },
             { "name": "cluster", "description": "Cluster membership and leadership." },
             { "name": "node", "description": "Status, health, metrics and logging of a single node." },

@@ -91,6 +91,11 @@ pub(crate) const CURSOR: Parameter = parameter(
 );
 pub(crate) const REVISION: Parameter =
     parameter("revision", Kind::Revision, "Reads the store as of this revision.");
+const AT: Parameter = parameter(
+    "at",
+    Kind::Bytes,
+    "Reads the store as of this time, instead of a revision: RFC 3339 with a zone, or an age such as `5m ago`.",
+);
 pub(crate) const CONSISTENCY: Parameter = parameter(
     "consistency",
     Kind::Consistency,
@@ -127,6 +132,7 @@ pub(crate) const READ_KEY: &[Parameter] = &[
     MAX_STALE,
     REDIRECT,
     REVISION,
+    AT,
     parameter(
         "revision_from",
         Kind::Bytes,
@@ -189,7 +195,8 @@ pub(crate) const RANGE: &[Parameter] = &[
 ];
 
 /// The revision and consistency options of a range read.
-pub(crate) const READ_RANGE: &[Parameter] = &[REVISION, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
+pub(crate) const READ_RANGE: &[Parameter] =
+    &[REVISION, AT, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
 pub(crate) const DELETE_RANGE: &[Parameter] = &[
     PREFIX,
@@ -249,11 +256,20 @@ pub(crate) const PAST_KEYS: &[Parameter] = &[
         Kind::Revision,
         "The revision of the state. Either this or `at` is required.",
     ),
-    parameter(
-        "at",
-        Kind::Bytes,
-        "The time of the state: RFC 3339 with a zone, or an age such as `5m ago`.",
-    ),
+    AT,
+];
+
+pub(crate) const READ_QUOTAS: &[Parameter] = &[CONSISTENCY, STALE, MAX_STALE, REDIRECT];
+
+pub(crate) const QUOTA_PREFIX: &[Parameter] = &[parameter(
+    "prefix",
+    Kind::Bytes,
+    "The prefix, which is required. An empty one covers all keys.",
+)];
+
+pub(crate) const QUOTA_LIMITS: &[Parameter] = &[
+    parameter("max_bytes", Kind::Count, "The limit on the length of the keys and their values."),
+    parameter("max_keys", Kind::Count, "The limit on the number of keys."),
 ];
 
 pub(crate) const NODE: &[Parameter] = &[parameter(

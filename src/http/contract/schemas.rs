@@ -104,7 +104,7 @@ fn record() -> Fields {
     fields! {
         value?: text(), value_base64?: base64(),
         mod_revision: number(), create_revision: number(), version: number(),
-        expires_at_ms?: number(), lease?: lease_id(),
+        expires_at_ms?: number(), lease?: lease_id(), time_ms?: number(), user?: text(),
     }
 }
 
@@ -117,7 +117,7 @@ fn version() -> Value {
     object(fields! {
         kind: one_of(&["put", "delete", "expire"]), revision: number(),
         value?: text(), value_base64?: base64(), create_revision?: number(), version?: number(),
-        expires_at_ms?: number(), lease?: lease_id(),
+        expires_at_ms?: number(), lease?: lease_id(), time_ms?: number(), user?: text(),
     })
 }
 
@@ -125,7 +125,7 @@ fn event() -> Value {
     let change = object(fields! {
         key?: text(), key_base64?: base64(), value?: text(), value_base64?: base64(),
         mod_revision: number(), create_revision?: number(), version?: number(),
-        expires_at_ms?: number(), lease?: lease_id(), previous?: or_null(reference("Previous")),
+        expires_at_ms?: number(), lease?: lease_id(), time_ms?: number(), user?: text(), previous?: or_null(reference("Previous")),
     });
     require_one_encoding(change, "key")
 }
@@ -140,7 +140,8 @@ fn problem() -> Value {
         last_sequence?: number(), resume_from?: number(), age_ms?: number(), max_ms?: number(),
         outage?: flag(), key?: text(), key_base64?: base64(), current_value?: text(), ttl_ms?: number(),
         max_bytes?: number(), max_ops?: number(), reasons?: list(text()), moved_to?: text(),
-        revoked?: flag(),
+        revoked?: flag(), prefix?: text(), prefix_base64?: base64(), resource?: one_of(&["bytes", "keys"]),
+        used?: number(), limit?: number(),
     })
 }
 
@@ -173,6 +174,12 @@ pub(crate) fn all() -> Map<String, Value> {
         next: or_null(text()), revision: number(),
     };
     add("Usage", object(usage));
+    let quota = object(fields! {
+        prefix?: text(), prefix_base64?: base64(), bytes: number(), keys: number(),
+        max_bytes: or_null(number()), max_keys: or_null(number()),
+    });
+    let quotas = list(require_one_encoding(quota, "prefix"));
+    add("Quotas", object(fields! { quotas: quotas, revision: number() }));
     let history = fields! {
         items: list(reference("Version")), next: or_null(number()), trimmed: flag(),
         oldest_revision: number(), revision: number(),

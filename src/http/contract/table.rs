@@ -6,6 +6,7 @@ mod keys;
 mod leases;
 mod maintenance;
 mod node;
+mod quotas;
 
 use super::{Body, Content, Endpoint, Operation, Resource, Success, Verb, parameters};
 use crate::http::error::Code;
@@ -17,6 +18,7 @@ pub(crate) fn resources() -> impl Iterator<Item = &'static Resource> {
         leases::RESOURCES,
         cluster::RESOURCES,
         access::RESOURCES,
+        quotas::RESOURCES,
         maintenance::RESOURCES,
         node::RESOURCES,
     ];
@@ -79,8 +81,9 @@ pub(crate) const WRITE_ERRORS: &[Code] = &[
     Code::Internal,
 ];
 
-/// The errors of a write that may name a lease.
-pub(crate) const LEASE_ERRORS: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
+/// The errors of a write that puts keys, and may name a lease.
+pub(crate) const PUT_ERRORS: &[Code] =
+    &[Code::LeaseNotFound, Code::LeaseLimit, Code::QuotaExceeded];
 
 /// The only error of a request that the node serves from memory: the node does not respond, as during a shutdown.
 pub(crate) const STATUS_ERRORS: &[Code] = &[Code::NotReady];

@@ -56,6 +56,7 @@ codes! {
     SlowWatcher(429, "slow_watcher", "Watcher too slow"),
     LeaseNotFound(404, "lease_not_found", "Lease not found"),
     LeaseLimit(409, "lease_limit", "Lease limit reached"),
+    QuotaExceeded(409, "quota_exceeded", "Quota of a prefix exceeded"),
     ConditionFailed(412, "condition_failed", "Precondition failed"),
     OutOfBounds(412, "out_of_bounds", "Sum out of bounds"),
     NotAnInteger(409, "not_an_integer", "Value is not an integer"),

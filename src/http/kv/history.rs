@@ -1,4 +1,4 @@
-//! Historical reads: `revision=N`, and the history of a key.
+//! Historical reads: `revision=N`, `at=TIME`, and the history of a key.
 //!
 //! A historical read obtains a current view like any other read, and derives the view of the earlier revision from
 //! it. A requested revision therefore counts as in the future if it exceeds the leader's revision or, with `stale`,
@@ -22,25 +22,29 @@ use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::scan::page::{ENTRIES_PER_YIELD, LARGE_ENTRY_BYTES, MAX_PAGE_BYTES, append};
 use crate::http::{State, access_control, node};
-use crate::types::{Key, Revision};
+use crate::types::{Key, KeyRange, Keys, Revision};
 use conure_node::actors::messages::Version;
+use conure_node::actors::messages::archive::{format_time, parse_past_time};
 use conure_node::actors::messages::{NotKept, ReadView, RequestError, View};
 
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
-/// Returns a view of the keys that the caller may read, at the current revision or at the parameter `revision`.
+/// Returns a view of the keys that the caller may read, at the current revision, or at the parameter `revision` or `at`. `keys`
+/// are those that will be read.
 pub(crate) async fn read(
+    keys: Keys<'_>,
     params: &Params,
     request: &HttpRequest,
     state: &State,
 ) -> Result<(ReadView, Permit), Problem> {
-    let (read, permit) = read_unrestricted(params, request, state).await?;
+    let (read, permit) = read_unrestricted(keys, params, request, state).await?;
     Ok((access_control::restrict_view(state, read), permit))
 }
 
 /// Returns the same view as `read`, but regardless of the caller's permissions: see [`node::read_unrestricted`].
 pub(crate) async fn read_unrestricted(
+    keys: Keys<'_>,
     params: &Params,
     request: &HttpRequest,
     state: &State,
@@ -50,6 +54,13 @@ pub(crate) async fn read_unrestricted(
     let query = node::read_request(params, state)?;
     let (current, permit) = node::read_unrestricted(query, request, state).await?;
     let reached = current.view.revision();
+    let revision = match params.bytes("at") {
+        None => revision,
+        Some(_) if revision.is_some() => {
+            return Err(Problem::parameter("revision, at", "give only one of them"));
+        }
+        Some(at) => Some(Box::pin(revision_at(&at, keys, &current, state)).await?),
+    };
     let view = match revision {
         None => current.view,
         Some(revision) if is_reported && revision > reached => {
@@ -60,6 +71,58 @@ pub(crate) async fn read_unrestricted(
         Some(revision) => view_at(&*current.view, revision)?,
     };
     Ok((ReadView { view, ..current }, permit))
+}
+
+/// Returns the revision at which `keys` were as at the time `at`.
+async fn revision_at(
+    at: &[u8],
+    keys: Keys<'_>,
+    current: &ReadView,
+    state: &State,
+) -> Result<Revision, Problem> {
+    let (target, range) = (parse_time(at, current, state)?, keys.to_range());
+    access_control::check_read(state, &range).map_err(Problem::without_request)?;
+    let oldest = current.view.oldest_revision();
+    match revisions_at(target, &range, current, state).await? {
+        (Some(first), last) if first == last => Ok(last),
+        (first, last) if last > oldest => {
+            let detail = format!(
+                "the history's times are too coarse for {}; give a revision from {} to {last}",
+                format_time(target),
+                first.unwrap_or(oldest)
+            );
+            Err(Problem::new(Code::Refused, detail))
+        }
+        _ => {
+            let detail = format!(
+                "the history does not reach back to {}; the oldest available revision is {oldest}",
+                format_time(target)
+            );
+            let problem =
+                Problem::new(Code::RevisionTrimmed, detail).with("oldest_revision", oldest);
+            Err(problem.with("revision", current.view.revision()))
+        }
+    }
+}
+
+/// Parses the parameter `at` into milliseconds since the Unix epoch.
+pub(crate) fn parse_time(at: &[u8], current: &ReadView, state: &State) -> Result<u64, Problem> {
+    let now_ms = current.now_ms.max(state.gateway.security.wall.unix_ms());
+    parse_past_time(&String::from_utf8_lossy(at), now_ms)
+        .map_err(|why| Problem::parameter("at", why))
+}
+
+/// Runs [`View::revisions_at`] on an unrestricted view.
+pub(crate) async fn revisions_at(
+    unix_ms: u64,
+    range: &KeyRange,
+    current: &ReadView,
+    state: &State,
+) -> Result<(Option<Revision>, Revision), Problem> {
+    let input = (unix_ms, range.clone());
+    let bounds =
+        state.reads.run(&current.view, &input, |view, (ms, range)| view.revisions_at(*ms, range));
+    bounds.await.map_err(Problem::without_request)
 }
 
 /// Returns whether the request names the node that reported its revision. A replica counts its own revisions, so it refuses
@@ -105,7 +168,7 @@ pub(crate) async fn history(
     let limit =
         params.count("limit")?.unwrap_or(DEFAULT_LIMIT).min(state.options.limits.max_scan_results);
     let deadline = Instant::now() + state.options.timeouts.request;
-    let (view, _permit) = read(params, request, state).await?;
+    let (view, _permit) = read(Keys::One(key), params, request, state).await?;
     let to_problem = |error| Problem::from_node(error, request);
     let loaded = state.reads.run(&view.view, &(key.clone(), limit), load_versions).await;
     let mut hold = state.admission.hold();
@@ -161,5 +224,5 @@ fn load_versions(view: &dyn View, (key, limit): &(Key, usize)) -> Result<usize, 
 
 fn max_version_bytes(version: &Version) -> usize {
     let value_bytes = version.record.as_ref().map_or(0, |it| item::max_value_bytes(&it.value));
-    item::max_json_bytes(0) + value_bytes
+    item::max_json_bytes(0) + item::max_user_bytes(&version.authorship) + value_bytes
 }

@@ -1,7 +1,7 @@
 //! Conversion of records to [`Entry`], and upper bounds on their size as JSON.
 
 use crate::api::item::{Entry, VersionKind, write_bytes};
-use crate::types::{Key, Record};
+use crate::types::{Authorship, Key, Record};
 use conure_node::actors::messages::{ChangeKind, Version};
 
 /// The longest JSON encoding of one byte: `\u001f`. Base64 is shorter.
@@ -11,7 +11,7 @@ const MAX_JSON_BYTES_PER_BYTE: usize = 6;
 const MIN_EXAMINED_BYTES: usize = 256 * 1024;
 
 /// An upper bound on the field names, numbers and punctuation of one item.
-const FRAME_BYTES: usize = 256;
+const FRAME_BYTES: usize = 304;
 
 /// Returns an upper bound on the JSON size of an entry with `len_bytes` of key and value.
 pub(crate) fn max_json_bytes(len_bytes: usize) -> usize {
@@ -20,7 +20,13 @@ pub(crate) fn max_json_bytes(len_bytes: usize) -> usize {
 
 /// Returns an upper bound on the JSON size of a record's entry.
 pub(crate) fn max_item_bytes(key: &Key, record: &Record, key_only: bool) -> usize {
-    max_json_bytes(key.as_bytes().len()) + if key_only { 0 } else { max_value_bytes(&record.value) }
+    let value_bytes = if key_only { 0 } else { max_value_bytes(&record.value) };
+    max_json_bytes(key.as_bytes().len()) + max_user_bytes(&record.authorship) + value_bytes
+}
+
+/// Returns an upper bound on the JSON size of a version's user, whose name has no control characters.
+pub(crate) fn max_user_bytes(authorship: &Authorship) -> usize {
+    authorship.user.as_ref().map_or(0, |user| 2 * user.len())
 }
 
 /// Returns an upper bound on the memory of a value and its JSON.
@@ -63,6 +69,14 @@ pub(crate) fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_on
     if let Some(lease) = record.lease() {
         out.extend_from_slice(format!(",\"lease\":\"{lease}\"").as_bytes());
     }
+    if let Some(time_ms) = record.authorship.time_ms {
+        out.extend_from_slice(b",\"time_ms\":");
+        out.extend_from_slice(time_ms.format_into(&mut digits).as_bytes());
+    }
+    if let Some(user) = &record.authorship.user {
+        out.push(b',');
+        write_bytes(out, "user", user.as_bytes());
+    }
     out.push(b'}');
 }
 
@@ -78,6 +92,7 @@ pub(crate) fn version_entry(version: &Version) -> Entry<'_> {
         ChangeKind::Expire => VersionKind::Expire,
     };
     Entry { kind: Some(kind), revision: Some(version.revision), ..entry.unwrap_or_default() }
+        .with_authorship(&version.authorship)
 }
 
 #[cfg(test)]
@@ -101,14 +116,15 @@ mod tests {
             (key, value) in (bytes(1), bytes(0)),
             [create_revision, mod_revision, version, number] in any::<[u64; 4]>(),
             (end, key_only) in (0..3, any::<bool>()),
+            (time_ms, user) in any::<(Option<u64>, Option<String>)>(),
         ) {
             let end = match (end, LeaseId::new(number)) {
                 (1, _) => Expiry::At { ms: number },
                 (2, Some(id)) => Expiry::WithLease(id),
                 _ => Expiry::Never,
             };
-            let key = Key::new(key).unwrap();
-            let record = Record { create_revision, mod_revision, version, end, value };
+            let (key, authorship) = (Key::new(key).unwrap(), Authorship { time_ms, user: user.map(Into::into) });
+            let record = Record { create_revision, mod_revision, version, end, value, authorship };
             let mut written = Vec::new();
             write_record(&mut written, &key, &record, key_only);
             let expected = serde_json::to_string(&record_entry(&key, &record, key_only)).unwrap();

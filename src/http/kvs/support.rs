@@ -24,6 +24,8 @@ const NO_BOUND: &str = "a KVS node reads its own data, and cannot know which wri
     `max_stale`, or wait for one version with /kv/KEY?after=UUID";
 const NO_RESTART_CHECK: &str =
     "a KVS node does not check its restart; run `conure-db kvs --check-config`";
+const NO_QUOTAS: &str = "an eventually consistent store has no quotas by prefix: each node accepts writes on its own, so no \
+    limit could be exact; limit its size with quota_bytes, or use a Raft store";
 const USERS_OF_CLUSTER: &str =
     "the eventually consistent store has the users of its Raft cluster; omit /eventual";
 
@@ -67,6 +69,7 @@ pub(crate) fn of_operation(id: &str, store: Store) -> Option<Support> {
         "txn" | "leases" | "grantLease" | "lease" | "revokeLease" | "keepLeaseAlive" => {
             Support::Refused(Code::NotFound, NO_TXNS_OR_LEASES)
         }
+        "quotas" | "setQuota" | "removeQuota" => Support::Refused(Code::Refused, NO_QUOTAS),
         "members" | "raftStats" | "join" | "remove" | "transfer" => {
             Support::Refused(Code::NotFound, NO_LEADER)
         }

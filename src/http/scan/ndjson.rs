@@ -315,7 +315,7 @@ mod tests {
     use crate::http::HttpOptions;
     use crate::http::admission::Admission;
     use crate::metrics::Metrics;
-    use crate::types::{Expiry, Record};
+    use crate::types::Record;
 
     fn lines(view: Arc<dyn View>) -> NdjsonStream {
         let admission =
@@ -369,7 +369,7 @@ mod tests {
                 create_revision: 1,
                 mod_revision: 1,
                 version: 1,
-                end: Expiry::Never,
+                ..Record::default()
             };
             let keys = (0..2_000).map(|n| (Bytes::from(format!("k{n:04}")), record.clone()));
             let view: Arc<dyn View> = Arc::new(MapView(keys.collect()));

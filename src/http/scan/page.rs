@@ -217,7 +217,7 @@ pub(crate) mod tests {
     use crate::http::HttpOptions;
     use crate::http::admission::Admission;
     use crate::metrics::Metrics;
-    use crate::types::{Expiry, Lease, LeaseId, Revision};
+    use crate::types::{Lease, LeaseId, Revision};
     use conure_node::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept, Scan};
 
     /// A view backed by a map.
@@ -328,13 +328,7 @@ pub(crate) mod tests {
             let prefix = prefix.unwrap_or_default();
             let between = KeyRange { start: start.unwrap_or_default(), end };
             let range = KeyRange::prefix(prefix.clone()).intersect(&between);
-            let record = Record {
-                create_revision: 1,
-                mod_revision: 1,
-                version: 1,
-                end: Expiry::Never,
-                value: Bytes::new(),
-            };
+            let record = Record { create_revision: 1, mod_revision: 1, version: 1, ..Record::default() };
             let view = MapView(keys.iter().map(|key| (key.clone(), record.clone())).collect());
 
             // The model: every key in the range, grouped by common prefix.

@@ -55,5 +55,6 @@ fn to_item((key, record): (Key, Record), key_only: bool) -> Item {
         create_revision: record.create_revision,
         mod_revision: record.mod_revision,
         version: record.version,
+        ..Item::default()
     }
 }

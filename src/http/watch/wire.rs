@@ -87,7 +87,10 @@ fn encode_event(event: &Event, with_previous: bool) -> Bytes {
 fn entry(event: &Event, with_previous: bool) -> Entry<'_> {
     let record_entry = |record| Entry::of_record(record).with_value(&record.value);
     let Event { key, record, revision, previous, .. } = event;
-    let deleted = || Entry { mod_revision: Some(*revision), ..Entry::default() };
+    let deleted = || {
+        Entry { mod_revision: Some(*revision), ..Entry::default() }
+            .with_authorship(&event.authorship)
+    };
     let mut entry = record.as_ref().map_or_else(deleted, record_entry).with_key(key.as_bytes());
     // The previous record omits the key, which is that of the event.
     entry.previous = with_previous.then(|| previous.as_ref().map(record_entry).map(Box::new));
@@ -100,19 +103,20 @@ mod tests {
 
     use super::*;
     use crate::http::watch::position::Positions;
-    use crate::types::{Expiry, Key, Record, Revision};
-    use conure_node::actors::messages::ChangeKind;
+    use crate::types::{Authorship, Key, Record, Revision};
+    use conure_node::actors::messages::{Change, ChangeKind};
 
     fn put(revision: Revision, key: &'static [u8], value: Vec<u8>) -> Arc<Event> {
         let record = Record {
             create_revision: revision,
             mod_revision: revision,
             version: 1,
-            end: Expiry::Never,
             value: value.into(),
+            ..Record::default()
         };
         let key = Key::new(key).unwrap();
-        Arc::new(Event::new(revision, ChangeKind::Put, key, Some(record), None))
+        let (kind, record, authorship) = (ChangeKind::Put, Some(record), Authorship::default());
+        Arc::new(Event::new(Change { revision, kind, key, record, previous: None, authorship }))
     }
 
     fn text(events: Vec<Arc<Event>>, through: Revision) -> String {
@@ -140,11 +144,13 @@ mod tests {
              \"create_revision\":7,\"version\":1}\nid: 7\n\n"
         );
         let key = Key::new(&b"\xff"[..]).unwrap();
-        let deleted = Event::new(8, ChangeKind::Delete, key, None, None);
+        let authorship = Authorship { time_ms: Some(5), user: Some("ada".into()) };
+        let (kind, record, previous) = (ChangeKind::Delete, None, None);
+        let deleted = Event::new(Change { revision: 8, kind, key, record, previous, authorship });
         let batch = Batch::new(vec![Arc::new(deleted)], 8, true, false);
         assert_eq!(
             encode_batch(&batch, Positions::Plain.current()).concat(),
-            b"event: delete\ndata: {\"key_base64\":\"/w==\",\"mod_revision\":8,\"previous\":null}\nid: 8\n\n"
+            b"event: delete\ndata: {\"key_base64\":\"/w==\",\"mod_revision\":8,\"time_ms\":5,\"user\":\"ada\",\"previous\":null}\nid: 8\n\n"
         );
     }
 

@@ -22,7 +22,7 @@ pub enum Access {
     Users,
     Roles,
     Tokens,
-    NewToken { user: String, ttl: Option<Duration> },
+    NewToken { user: String, ttl: Option<Duration>, label: Option<String> },
     Change(Change),
 }
 
@@ -92,7 +92,10 @@ pub(crate) fn role(args: &mut CommandArgs) -> ParseResult {
 
 pub(crate) fn token(args: &mut CommandArgs) -> ParseResult {
     let access = match args.subcommand()? {
-        ("new", Some(user)) => Access::NewToken { user, ttl: args.duration("--ttl")? },
+        ("new", Some(user)) => {
+            let label = args.value("--label").map(|it| String::from_utf8_lossy(&it).into_owned());
+            Access::NewToken { user, ttl: args.duration("--ttl")?, label }
+        }
         ("remove", Some(id)) => Access::Change(Change::RemoveToken { id }),
         ("list", None) => Access::Tokens,
         _ => return Err(args.invalid_subcommand()),
@@ -115,7 +118,7 @@ const SUBCOMMANDS: [(&str, &[&str]); 8] = [
     ("password", &["--password-file", "--current-password-file"]),
     ("rate", &["--per-second"]),
     ("set", &["--read", "--write", "--monitor", "--operate", "--backup", "--admin"]),
-    ("new", &["--ttl"]),
+    ("new", &["--ttl", "--label"]),
     ("remove", &[]),
     ("list", &[]),
 ];
@@ -137,12 +140,12 @@ impl CommandArgs {
     }
 
     /// Returns the name of a user or a role. Backslashes stay as they are.
-    fn pop_name(&mut self) -> Result<String, UsageError> {
+    pub(super) fn pop_name(&mut self) -> Result<String, UsageError> {
         self.pop_key()
             .map(|bytes| String::from_utf8_lossy(&bytes).replace(|it| !is_safe(it), "\u{fffd}"))
     }
 
-    fn invalid_subcommand(&self) -> UsageError {
+    pub(super) fn invalid_subcommand(&self) -> UsageError {
         self.usage_error("unknown subcommand or wrong number of arguments".to_owned())
     }
 

@@ -167,6 +167,14 @@ impl CommandArgs {
         Ok(ReadOptions { stale: self.flag("--stale"), max_stale: None, revision })
     }
 
+    /// Returns the time that `--at` gives instead of a revision.
+    pub(crate) fn time(&self) -> Result<Option<String>, UsageError> {
+        if self.flag("--at") && self.flag("--revision") {
+            return Err(self.usage_error("give either --revision or --at".to_owned()));
+        }
+        Ok(self.value("--at").map(|time| String::from_utf8_lossy(&time).into_owned()))
+    }
+
     /// Pops the last argument as a key. `parse` has checked the number of arguments.
     pub(crate) fn pop_key(&mut self) -> Result<Vec<u8>, UsageError> {
         match self.arguments.pop() {

@@ -19,7 +19,7 @@ use crate::shell::spec;
 use crate::shell::undo::UndoOptions;
 use crate::shell::undo::key::UndoKeyOptions;
 use crate::text;
-use crate::types::{AskedBy, Increment, Revision};
+use crate::types::{AskedBy, Increment};
 
 /// The default and the minimum refresh interval of `top`.
 const DEFAULT_TOP_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,10 +38,9 @@ pub(crate) fn put(args: &mut CommandArgs) -> ParseResult {
 
 pub(crate) fn get(args: &mut CommandArgs) -> ParseResult {
     if args.flag("--prefix") {
-        if args.flag("--meta") || args.flag("--out") {
-            return Err(args.usage_error(
-                "--meta and --out require a key and cannot be used with --prefix".to_owned(),
-            ));
+        if args.flag("--out") {
+            return Err(args
+                .usage_error("--out requires a key and cannot be used with --prefix".to_owned()));
         }
         return scan(args);
     }
@@ -56,7 +55,7 @@ pub(crate) fn get(args: &mut CommandArgs) -> ParseResult {
         (false, Some(path)) => GetOutput::Out(path_from_bytes(path)),
         (false, None) => GetOutput::Value,
     };
-    Ok(Command::Get { read: args.read_options()?, show, key: args.pop_key()? })
+    Ok(Command::Get { read: args.read_options()?, at: args.time()?, show, key: args.pop_key()? })
 }
 
 pub(crate) fn delete(args: &mut CommandArgs) -> ParseResult {
@@ -81,6 +80,8 @@ pub(crate) fn delete(args: &mut CommandArgs) -> ParseResult {
 pub(crate) fn scan(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Scan {
         substring: args.value("--contains"),
+        at: args.time()?,
+        with_meta: args.flag("--meta"),
         limit: limit(args)?,
         scan: scan_range(args)?,
     })
@@ -88,7 +89,7 @@ pub(crate) fn scan(args: &mut CommandArgs) -> ParseResult {
 
 pub(crate) fn usage(args: &mut CommandArgs) -> ParseResult {
     let delimiter = args.value("--delimiter").unwrap_or_else(|| b"/".to_vec());
-    Ok(Command::Usage { limit: limit(args)?, scan: scan_range(args)?, delimiter })
+    Ok(Command::Usage { limit: limit(args)?, at: args.time()?, scan: scan_range(args)?, delimiter })
 }
 
 fn scan_range(args: &mut CommandArgs) -> Result<Scan, UsageError> {
@@ -156,12 +157,19 @@ pub(crate) fn copy(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub(crate) fn history(args: &mut CommandArgs) -> ParseResult {
-    Ok(Command::History { read: args.read_options()?, limit: limit(args)?, key: args.pop_key()? })
+    Ok(Command::History {
+        read: args.read_options()?,
+        at: args.time()?,
+        with_meta: args.flag("--meta"),
+        limit: limit(args)?,
+        key: args.pop_key()?,
+    })
 }
 
 pub(crate) fn diff(args: &mut CommandArgs) -> ParseResult {
     let prefix = if args.arguments.len() == 3 { pop_argument(args) } else { Vec::new() };
-    Ok(Command::Diff { prefix, to: revision(args)?, from: revision(args)? })
+    let to = Some(pop_moment(args)?).filter(|to| *to != Moment::At("now".to_owned()));
+    Ok(Command::Diff { prefix, to, from: pop_moment(args)?, with_meta: args.flag("--meta") })
 }
 
 pub(crate) fn watch(args: &mut CommandArgs) -> ParseResult {
@@ -178,9 +186,10 @@ pub(crate) fn watch(args: &mut CommandArgs) -> ParseResult {
         return Err(args.usage_error("--from must be at least 1".to_owned()));
     }
     let watch = Watch { keys, from, previous: args.flag("--prev") };
+    let with_meta = args.flag("--meta");
     match (args.flag("--initial"), from) {
-        (false, _) => Ok(Command::Watch(watch)),
-        (true, None) => Ok(Command::WatchWithInitialKeys(watch)),
+        (false, _) => Ok(Command::Watch { watch, with_meta }),
+        (true, None) => Ok(Command::WatchWithInitialKeys { watch, with_meta }),
         (true, Some(_)) => {
             Err(args.usage_error("--initial and --from are mutually exclusive".to_owned()))
         }
@@ -269,12 +278,7 @@ pub(crate) fn backup(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub(crate) fn undo(args: &mut CommandArgs) -> ParseResult {
-    let moment = match (args.number("--revision")?, args.value("--at")) {
-        (Some(revision), None) => Some(Moment::Revision(revision)),
-        (None, Some(time)) => Some(Moment::At(String::from_utf8_lossy(&time).into())),
-        (None, None) => None,
-        (Some(_), Some(_)) => return Err(args.usage_error("give either --revision or --at".into())),
-    };
+    let moment = args.time()?.map(Moment::At).or(args.number("--revision")?.map(Moment::Revision));
     let (is_confirmed, is_dry_run) = (args.flag("--yes"), args.flag("--dry-run"));
     match (args.value("--prefix"), args.arguments.is_empty()) {
         (None, false) if args.flag("--exact") => {
@@ -416,8 +420,14 @@ fn limit(args: &CommandArgs) -> Result<Limit, UsageError> {
     })
 }
 
-/// Pops the last argument as a revision.
-fn revision(args: &mut CommandArgs) -> Result<Revision, UsageError> {
+/// Pops the last argument as a revision or a time. The server parses a time.
+fn pop_moment(args: &mut CommandArgs) -> Result<Moment, UsageError> {
     let text = args.pop_text()?;
-    text.parse().map_err(|_| args.usage_error(format!("invalid revision {text:?}")))
+    match text.parse() {
+        Ok(revision) => Ok(Moment::Revision(revision)),
+        Err(_) if text == "now" || text.ends_with("ago") || text.contains(':') => Ok(Moment::At(text)),
+        Err(_) => Err(args.usage_error(format!(
+            "invalid revision {text:?}; give a number, or a time such as '5m ago' or 2026-12-24T09:30:00Z"
+        ))),
+    }
 }

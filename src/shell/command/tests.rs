@@ -64,11 +64,14 @@ fn scan_without_arguments_uses_defaults() {
 #[test]
 fn watch_takes_key_or_prefix() {
     let read = |line| read(line).unwrap();
-    assert_eq!(read("watch k"), Command::Watch(Watch::new(Keys::One("k".into()))));
+    assert_eq!(
+        read("watch k"),
+        Command::Watch { watch: Watch::new(Keys::One("k".into())), with_meta: false }
+    );
     let keys = Keys::Prefix("".into());
     assert_eq!(
-        read("watch --from 7 --prefix '' --prev"),
-        Command::Watch(Watch { keys, from: Some(7), previous: true })
+        read("watch --from 7 --prefix '' --prev --meta"),
+        Command::Watch { watch: Watch { keys, from: Some(7), previous: true }, with_meta: true }
     );
 }
 

@@ -100,11 +100,43 @@ pub(crate) const TOKEN: Spec = Spec {
     aliases: &[],
     usage: "token new USER | token remove ID | token list",
     about: "manage access tokens for applications; pass a token in CONURE_TOKEN or as `Authorization: Bearer TOKEN`",
-    options: &[option(
-        "--ttl",
-        "DURATION",
-        "lifetime of the token; 0s never expires (default: 12h)",
-    )],
+    options: &[
+        option("--ttl", "DURATION", "lifetime of the token; 0s never expires (default: 12h)"),
+        option("--label", "TEXT", "a name for the token in `token list`"),
+    ],
     arguments: 1..=2,
-    examples: &["token new app --ttl 0s", "token list", "token remove 6c2b54f1f5e20b1d"],
+    examples: &[
+        "token new app --ttl 0s --label deploy",
+        "token list",
+        "token remove 6c2b54f1f5e20b1d",
+    ],
+};
+
+pub(crate) const QUOTA: Spec = Spec {
+    name: "quota",
+    aliases: &[],
+    usage: "quota set PREFIX | quota remove PREFIX | quota list",
+    about: "limit the size and the number of the keys with a prefix; `set` keeps a limit that is not given",
+    options: &[
+        option("--bytes", "SIZE", "limit the keys and their values to this size, or `none`"),
+        option("--keys", "N", "limit the number of keys, or `none`"),
+    ],
+    arguments: 1..=2,
+    examples: &["quota set shop/ --bytes 1GiB --keys 100000", "quota list", "quota remove shop/"],
+};
+
+pub(crate) const TEAM: Spec = Spec {
+    name: "team",
+    aliases: &[],
+    usage: "team add NAME",
+    about: "add a team to a shared cluster; creates a role and a user for NAME/, lock/NAME/ and election/NAME/, with a quota for \
+        each, and prints a token",
+    options: &[
+        option("--bytes", "SIZE", "the limit on the size of NAME/, or `none` (default: 1GiB)"),
+        option("--keys", "N", "the limit on its keys, or `none` (default: 1000000)"),
+        option("--per-second", "N", "limit the user to N key requests per second on each node"),
+        option("--ttl", "DURATION", "lifetime of the token (default: it never expires)"),
+    ],
+    arguments: 2..=2,
+    examples: &["team add shop", "team add search --bytes 10GiB --per-second 2000"],
 };

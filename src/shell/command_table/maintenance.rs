@@ -1,6 +1,6 @@
 //! Specifications of the backup, import and maintenance commands.
 
-use super::{LIMIT, REVISION, STALE, flag, option};
+use super::{AT, LIMIT, REVISION, STALE, flag, option};
 use crate::shell::spec::Spec;
 
 pub(crate) const BACKUP: Spec = Spec {
@@ -125,6 +125,7 @@ pub(crate) const USAGE: Spec = Spec {
         ),
         LIMIT,
         REVISION,
+        AT,
         STALE,
     ],
     arguments: 0..=1,

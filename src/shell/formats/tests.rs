@@ -165,7 +165,7 @@ proptest! {
             for (key, value) in pairs.clone() {
                 let expires_at_ms = (format == Format::Tsv).then_some(1_790_000_000_123);
                 let (key, value) = (Bytes::from(key), Some(Bytes::from(value)));
-                let item = Item { key, value, create_revision: 1, mod_revision: 1, version: 1, expires_at_ms, lease: None };
+                let item = Item { key, value, expires_at_ms, ..Item::default() };
                 writer.write(&item, expected.is_empty(), &mut file).unwrap();
                 expected.push((item.key, item.value.unwrap(), expires_at_ms));
             }

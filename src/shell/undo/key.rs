@@ -220,7 +220,10 @@ impl Reversal {
         };
         for (sign, item) in [('-', &self.current), ('+', &self.earlier)] {
             let Some(item) = item else { continue };
-            text += &format!("{sign}{}", print::item(item, is_terminal));
+            text += &format!(
+                "{sign}{}",
+                print::item(item, print::LineStyle { is_terminal, with_meta: false })
+            );
             if let Some(lease) = item.lease {
                 text += &format!("{sign}(expires with lease {lease})\n");
             } else if let Some(left) = time_left(item) {

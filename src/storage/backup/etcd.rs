@@ -148,7 +148,8 @@ pub fn import_etcd(
         };
         importer.import_keys(sorted.keys, compression)?;
         importer.import_leases(clock_ms)?;
-        if own.is_some() {
+        if let Some(own) = &own {
+            importer.import_quotas(own)?;
             importer.import_deadlines()?;
         }
         importer.finish(node, &members, clock_ms, &accounts)?;
@@ -257,7 +258,12 @@ impl<F: Read + Seek> Importer<F> {
                     continue; // keep scanning, to report the other violations
                 }
                 let value = std::mem::take(&mut record.value);
-                let stored = StoredRecord { record, ordinal: location.ordinal, is_deleted: false };
+                let stored = StoredRecord {
+                    record,
+                    ordinal: location.ordinal,
+                    is_deleted: false,
+                    authorship: None,
+                };
                 let (body, plain_len) = encoder.encode(&value, Rules::at(NEWEST_LEVEL), &mut saved);
                 let mut head = Vec::new();
                 layout::append_head(&mut head, &stored, None, plain_len);
@@ -341,7 +347,14 @@ fn convert_record(decoded: &KeyValue, revision: Revision) -> Option<Record> {
     let is_valid = (1..=mod_revision).contains(&create_revision) && mod_revision <= revision;
     let end = LeaseId::new(decoded.lease as u64).map_or(Expiry::Never, Expiry::WithLease);
     let value = decoded.value.clone();
-    is_valid.then_some(Record { create_revision, mod_revision, version, end, value })
+    is_valid.then_some(Record {
+        create_revision,
+        mod_revision,
+        version,
+        end,
+        value,
+        ..Record::default()
+    })
 }
 
 #[cfg(test)]

@@ -137,6 +137,7 @@ impl Import {
         txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;
         txn.delete(kv::SYSTEM, kv::terms::TERMS)?;
         txn.delete(kv::SYSTEM, kv::FORKED_AT)?;
+        txn.delete(kv::SYSTEM, kv::MEMBER_QUOTAS)?;
         txn.delete(kv::SYSTEM, kv::PREDECESSORS)?;
         txn.delete(kv::SYSTEM, kv::RECOVERY_DECISION)?;
         kv::add_ancestor(&mut txn, origin)?;

@@ -175,6 +175,10 @@ pub enum PlantedBug {
     FoundersNotCompared,
     /// A full resync copies a write that is older than the purged tombstones, and so may bring back a deleted key.
     OutdatedWriteCopied,
+    /// A key that expires still counts toward its quota, on the nodes that have not measured the prefix since.
+    ExpiredKeyKeepsQuota,
+    /// A write is recorded with the user of an earlier write that shares its commit.
+    AuthorOfEarlierWrite,
 }
 
 impl PlantedBug {

@@ -101,7 +101,7 @@ mod tests {
         for (end, value_bytes) in expiries.into_iter().zip([0, 127, 70_000]) {
             let (create_revision, mod_revision) = (300, u64::MAX >> 20);
             let record =
-                Record { create_revision, mod_revision, version: 1, end, value: Bytes::new() };
+                Record { create_revision, mod_revision, version: 1, end, ..Record::default() };
             let predicted = KeyValue::len_bytes(b"a key", &record, value_bytes);
             let whole = Record { value: vec![7; value_bytes].into(), ..record };
             let mut encoded = Vec::new();

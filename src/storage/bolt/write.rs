@@ -266,7 +266,7 @@ impl TreeBuilder {
             BucketContents::Empty => Entries::Fixed(Vec::new().into_iter()),
             BucketContents::Metadata => Entries::Fixed(meta_entries(&self.state).into_iter()),
             BucketContents::Extension => {
-                Entries::Fixed(vec![(bolt::EXTENSION_KEY, extension(&self.state)?)].into_iter())
+                Entries::Fixed(extension_entries(&self.state)?.into_iter())
             }
             BucketContents::Deadlines => {
                 Entries::Deadlines(Box::new(self.state.entries(DEADLINES).keys()))
@@ -306,13 +306,17 @@ fn meta_entries(state: &KvSnapshot) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn extension(state: &KvSnapshot) -> Result<Vec<u8>, StorageError> {
+fn extension_entries(state: &KvSnapshot) -> Result<Vec<(&'static str, Vec<u8>)>, StorageError> {
     let extension = bolt::Extension {
         revision: state.revision(),
         clock_ms: state.clock_ms(),
         clock_ahead_ms: state.clock_ahead_ms()?,
         access: (*state.access()?).clone(),
+        quotas: state.quotas()?,
     };
-    codec::encode(&extension)
-        .map_err(|_| StorageError::BadValue { what: "the access table cannot be encoded" })
+    let failure = |_| StorageError::BadValue { what: "the users or the quotas cannot be encoded" };
+    Ok(vec![
+        (bolt::EXTENSION_KEY, codec::encode(&extension).map_err(failure)?),
+        (bolt::QUOTAS_KEY, codec::encode(&extension.quotas).map_err(failure)?),
+    ])
 }

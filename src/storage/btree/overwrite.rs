@@ -76,6 +76,11 @@ impl Present<'_> {
         self.payload.head()
     }
 
+    /// Returns the length of the whole value.
+    pub(crate) fn value_len(&self) -> usize {
+        self.payload.value_len()
+    }
+
     /// Reads the rest of the value, which is empty for an inline value.
     pub fn body(&self) -> Result<Bytes, StorageError> {
         match self.payload {

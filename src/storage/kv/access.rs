@@ -3,16 +3,20 @@
 //! The access table is small and rarely changes, so it is cached in memory and written as a single entry of the system
 //! tree. The owner of a lease is a separate entry, written when an authenticated user is granted the lease.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::batch::Batch;
+use super::holdings::Holdings;
 use super::layout::{self, BadBytes};
 use super::{Kv, KvSnapshot, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
-use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome};
+use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome, is_within_share};
 
 const ACCESS_KEY: &[u8] = b"access";
 
@@ -61,6 +65,7 @@ impl Batch<'_> {
             return Ok(Outcome::AccessRefused(refusal));
         }
         store_access(&mut self.txn, &self.access)?;
+        self.update_token_details(&before, change)?;
         if let Some(removed) =
             before.users.keys().find(|name| !self.access.users.contains_key(*name))
         {
@@ -78,23 +83,48 @@ impl Batch<'_> {
                 keys.push(key);
             }
         }
-        keys.iter().try_for_each(|key| self.txn.delete(SYSTEM, key).map(drop))
+        keys.iter().try_for_each(|key| self.txn.delete(SYSTEM, key).map(drop))?;
+        self.count_leases_of(user.as_bytes(), -(keys.len() as i64))
     }
 
     /// Records the caller as the owner of a new lease.
     pub(super) fn set_lease_owner(&mut self, id: LeaseId) -> Result<(), StorageError> {
-        if let Some(caller) = self.caller {
-            self.txn.put(SYSTEM, &owner_key(id), caller.user.as_bytes())?;
-        }
-        Ok(())
+        let Some(caller) = self.caller else { return Ok(()) };
+        self.txn.put(SYSTEM, &owner_key(id), caller.user.as_bytes())?;
+        self.count_leases_of(caller.user.as_bytes(), 1)
     }
 
     /// Removes the owner entry of a lease that is being removed.
     pub(super) fn clear_lease_owner(&mut self, id: LeaseId) -> Result<(), StorageError> {
-        if self.access.epoch > 0 {
+        if self.access.epoch > 0
+            && let Some(owner) = self.txn.get(SYSTEM, &owner_key(id))?
+        {
             self.txn.delete(SYSTEM, &owner_key(id))?;
+            self.count_leases_of(&owner, -1)?;
         }
         Ok(())
+    }
+
+    /// Returns whether the caller may take one of the `free` leases. An admin may take them all.
+    pub(super) fn has_lease_share(&self, free: u64) -> Result<bool, StorageError> {
+        let Some(caller) = self.caller.filter(|caller| !caller.is_admin) else { return Ok(true) };
+        Ok(is_within_share(Holdings::Leases.get(&self.txn, caller.user.as_bytes())?, free))
+    }
+
+    /// Counts the leases that were granted before the rule `limits_shares`.
+    pub(super) fn count_owned_leases(&mut self) -> Result<(), StorageError> {
+        let mut counts = BTreeMap::<Bytes, i64>::new();
+        for entry in self.txn.range(SYSTEM, KeyRange::prefix(OWNER_PREFIX))? {
+            *counts.entry(entry?.1).or_default() += 1;
+        }
+        counts.into_iter().try_for_each(|(user, count)| self.count_leases_of(&user, count))
+    }
+
+    fn count_leases_of(&mut self, user: &[u8], difference: i64) -> Result<(), StorageError> {
+        if !self.metadata.rules().limits_shares {
+            return Ok(());
+        }
+        Holdings::Leases.add(&mut self.txn, user, difference)
     }
 
     /// Returns the refusal if the caller may not renew or revoke a lease, or attach keys to it.

@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::authorship::AuthorshipCache;
 use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, Replaced, ReplacedValue};
 use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
+use super::quotas::Quotas;
 use super::replica::Replica;
 use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
 use super::terms::TermStart;
@@ -58,6 +60,8 @@ pub(super) struct Batch<'a> {
     /// The authenticated user of the current command, if any.
     pub(super) caller: Option<&'a Caller>,
     pub(super) etcd: Arc<EtcdState>,
+    pub(super) quotas: &'a mut Quotas,
+    pub(super) authors: AuthorshipCache<'a>,
 }
 
 /// The effects of the current command so far.
@@ -99,6 +103,7 @@ impl<'a> Batch<'a> {
                 self.txn.put(SYSTEM, MEMBERSHIP, &value)?;
                 incarnations::record_membership(&mut self.txn, members)?;
                 self.prune_etcd_urls(members)?;
+                self.prune_member_quotas(members)?;
                 return Ok(Outcome::None);
             }
             Payload::Command(command) => (command, None),
@@ -203,7 +208,7 @@ impl<'a> Batch<'a> {
             Operation::LeaseKeepAliveBatch { ids } => self.keep_leases_alive(ids),
             Operation::Tick => Ok(Outcome::None),
             Operation::LeaseRevoke { id } => self.revoke_lease(*id),
-            Operation::Raise { level } => Ok(self.raise_level(*level)),
+            Operation::Raise { level } => self.raise_level(*level),
             Operation::DecideRecovery { is_successor } => self.decide_recovery(*is_successor),
             Operation::RecordFork { unix_ms } => self.record_fork(*unix_ms),
             Operation::ClockBound { ahead_ms } => self.set_clock_bound(*ahead_ms),
@@ -217,6 +222,9 @@ impl<'a> Batch<'a> {
             Operation::Judged(_) => Ok(Outcome::Outdated),
             Operation::EtcdUrl { node_id, url } => self.set_etcd_url(*node_id, url.as_ref()),
             Operation::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on),
+            Operation::SetQuota { prefix, limits } => self.set_quota(prefix, *limits),
+            Operation::SetMemberQuota { node_id, bytes } => self.set_member_quota(*node_id, *bytes),
+            Operation::RecordTokenUse { hashes } => self.record_token_use(hashes),
         }?;
         let is_retain = matches!(operation, Operation::Retain(_));
         self.trim(if is_retain { MAX_TRIMS_PER_RETAIN } else { 0 })?;
@@ -278,12 +286,13 @@ impl<'a> Batch<'a> {
             mod_revision: revision,
             version: 1,
             end: expiry,
-            value: Bytes::new(),
+            ..Record::default()
         };
-        let mut new = StoredRecord { record, ordinal, is_deleted: false };
+        let authorship = self.authorship(ChangeKind::Put)?;
+        let mut new = StoredRecord { record, ordinal, is_deleted: false, authorship };
         let Batch { txn, change, encoder, metadata, saved, .. } = self;
         let (body, plain_len) = encoder.encode(value, metadata.rules(), saved);
-        let (mut old_expiry, mut was_deleted) = (Expiry::Never, false);
+        let (mut old_expiry, mut old_len, mut was_deleted) = (Expiry::Never, None, false);
         let kept_body = txn.replace(KV, key.as_bytes(), body, |existing, head| {
             let replaced = existing
                 .as_ref()
@@ -291,7 +300,7 @@ impl<'a> Batch<'a> {
                 .transpose()?;
             match replaced.as_ref().map(|replaced| &replaced.stored) {
                 Some(StoredRecord { record: old, is_deleted: false, .. }) => {
-                    old_expiry = old.end;
+                    (old_expiry, old_len) = (old.end, existing.as_ref().and_then(value_len));
                     new.record.create_revision = old.create_revision;
                     new.record.version = old.version + 1;
                 }
@@ -302,6 +311,7 @@ impl<'a> Batch<'a> {
             Ok(true)
         })?;
         self.tombstones_added -= i64::from(was_deleted);
+        self.quotas.count_change(key.as_bytes(), old_len, Some(value.len()));
         self.update_expiry_indexes(key.as_bytes(), old_expiry, expiry)?;
         self.append_change(id, kept_body)?;
         Ok(new.record)
@@ -324,21 +334,26 @@ impl<'a> Batch<'a> {
     ) -> Result<bool, StorageError> {
         self.copy_stamp_to_tombstones(key)?;
         let ChangeId { revision, ordinal } = self.next_change_id();
+        let tombstone = StoredRecord::tombstone(revision, ordinal, self.authorship(kind)?);
         let Batch { txn, change, .. } = self;
-        let mut old_expiry = None;
+        let (mut old_expiry, mut old_len) = (None, None);
         let kept_body = txn.replace(KV, key, &[], |existing, head| {
             let replaced =
                 existing.as_ref().map(|existing| decode_replaced(key, existing)).transpose()?;
             let Some(replaced) = replaced.filter(|replaced| !replaced.stored.is_deleted) else {
                 return Ok(false);
             };
-            layout::append_head(head, &StoredRecord::tombstone(revision, ordinal), None, None);
+            layout::append_head(head, &tombstone, None, None);
             old_expiry = Some(replaced.stored.record.end);
+            old_len = existing.as_ref().and_then(value_len);
             change.encode(kind, key, Some(replaced));
             Ok(true)
         })?;
         let Some(old_expiry) = old_expiry else { return Ok(false) };
         self.tombstones_added += 1;
+        if !(planted(PlantedBug::ExpiredKeyKeepsQuota) && kind == ChangeKind::Expire) {
+            self.quotas.count_change(key, old_len, None);
+        }
         let id = self.allocate_change_id();
         self.update_expiry_indexes(key, old_expiry, Expiry::Never)?;
         self.append_change(id, kept_body)?;
@@ -357,6 +372,11 @@ impl<'a> Batch<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the length of the client's value in a key's current record.
+fn value_len(existing: &Present<'_>) -> Option<usize> {
+    record_head::value_len(existing.head(), existing.value_len())
 }
 
 /// Decodes a key's current record, and borrows its value for the change that will hold it.

@@ -11,7 +11,7 @@ use crate::storage::StoredValue;
 use crate::storage::btree::node::remainder_len;
 use crate::storage::compression::EncodedValue;
 use crate::storage::pages::page::PAGE_BYTES;
-use crate::storage::record_head::{self, PLAIN_LEN_BYTES};
+use crate::storage::record_head::{self, AUTHORSHIP_BYTES, PLAIN_LEN_BYTES};
 use crate::types::Revision;
 
 const PUT_NEW: u8 = 0;
@@ -101,6 +101,11 @@ pub(crate) fn change_len(key: &[u8], stored_len: usize) -> u64 {
     (FIXED_BYTES + key.len() + stored_len) as u64
 }
 
+/// Returns the maximum length of a record head in this state, excluding the stamp and the plain length.
+pub(crate) fn max_record_head_len(metadata: &KvMetadata) -> usize {
+    MAX_RECORD_HEAD_BYTES + if metadata.rules().records_authorship { AUTHORSHIP_BYTES } else { 0 }
+}
+
 /// Estimates the additional disk space for the change that deletes a record of `record_len` plain bytes, of which `value_len` are
 /// its value. The result decides whether history records a write, which all nodes must agree on, so it must not change within a
 /// protocol level.
@@ -113,7 +118,8 @@ pub(crate) fn disk_cost(
     const OVERHEAD_BYTES: usize = 64;
     const MIN_MOVED_BYTES: usize = 4_096;
     let may_be_compressed = metadata.rules().compresses_values;
-    let head_len = MAX_RECORD_HEAD_BYTES + if may_be_compressed { PLAIN_LEN_BYTES } else { 0 };
+    let head_len =
+        max_record_head_len(metadata) + if may_be_compressed { PLAIN_LEN_BYTES } else { 0 };
     // The overflow pages of a large value are moved. What it has in the leaf is copied, which may be all of a compressed one.
     let remainder = remainder_len(value_len, metadata.format());
     let copied_bytes = match record_len >= MIN_MOVED_BYTES && key_fits_head(key, head_len) {
@@ -288,7 +294,7 @@ fn decode_fixed(
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::tests::expiries;
+    use super::super::layout::tests::{authorships, expiries};
     use super::*;
     use crate::types::Record;
     use proptest::prelude::*;
@@ -300,11 +306,11 @@ mod tests {
             value in proptest::collection::vec(any::<u8>(), 0..64),
             (kind, ordinal, is_overflow, is_wide) in any::<(u8, u32, bool, bool)>(),
             plain_len in proptest::option::of(128..1_u32 << 21),
-            end in expiries(),
+            (end, authorship) in (expiries(), authorships()),
         ) {
             let version = if is_wide { 1 << 16 } else { 9 };
-            let record = Record { create_revision: 7, mod_revision: 8, version, end, value: Bytes::new() };
-            let replaced = StoredRecord { record, ordinal, is_deleted: kind == 3 };
+            let record = Record { create_revision: 7, mod_revision: 8, version, end, ..Record::default() };
+            let replaced = StoredRecord { record, ordinal, is_deleted: kind == 3, authorship };
             let (kind, replaced) = match kind % 4 {
                 0 => (ChangeKind::Put, None),
                 1 => (ChangeKind::Put, Some(replaced)),
@@ -328,7 +334,7 @@ mod tests {
             let value_len = value.plain_len.map_or(value.bytes.len(), |len| len as usize);
             prop_assert_eq!(change_len(&key, head_len + value_len), (whole.len() + saved_bytes(encoded.head(), whole.len())) as u64);
             let inline_key = decode_change_head(encoded.head()).unwrap().key;
-            let max_key_len = if value.plain_len.is_some() { 215.min(248 - head_len) } else { 215 };
+            let max_key_len = 215.min(if value.plain_len.is_some() { 248 } else { 252 } - head_len);
             prop_assert_eq!(inline_key, (key.len() <= max_key_len).then_some(&key[..]));
             let parsed = Ok((ChangeEntry { kind, key: Bytes::from(key.clone()), replaced }, value));
             prop_assert_eq!(&parse_change(StoredValue { head: whole.into(), body: Bytes::new() }), &parsed);

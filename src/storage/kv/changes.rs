@@ -4,6 +4,9 @@
 //! tree if there is none. The iterator therefore works in windows of [`WINDOW_CHANGES`] changes: it reads their heads,
 //! locates the record of each put, and fetches records on demand, one at a time.
 //!
+//! The changes of a revision have the same authorship. If the first wanted one is a delete, its tombstone is therefore located like
+//! the record of a put.
+//!
 //! The record of a put is looked for in this order:
 //! 1. in the key's next change, if that is in the window;
 //! 2. along the first links of the key's version chain, which starts in the `KV` tree and has one link for each write since the put;
@@ -29,15 +32,16 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
+use super::authorship::UserNames;
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
 use super::historical_read::{HistoryError, RecordLocation};
-use super::layout::{self, BadBytes, StoredRecord};
+use super::layout::{self, BadBytes};
 use super::view::KvSnapshot;
 use super::{CHANGES, KV, bad_value};
 use crate::storage::engine::{EntryRef, Range, Snapshot};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{Key, KeyRange, Record, Revision};
+use crate::types::{Authorship, Key, KeyRange, Record, Revision};
 
 /// Changes whose heads are held in memory at a time: 1 MiB with the longest keys.
 const WINDOW_CHANGES: usize = 256;
@@ -65,6 +69,7 @@ pub struct Change {
     pub record: Option<Record>,
     /// The previous record, if it was requested.
     pub previous: Option<Record>,
+    pub authorship: Authorship,
 }
 
 /// An iterator over changes; see [`KvSnapshot::changes`]. It stops after the first error.
@@ -79,9 +84,13 @@ pub struct Changes {
     is_exhausted: bool,
     with_previous: bool,
     is_done: bool,
+    names: UserNames,
+    /// The authorship of the last change that was returned.
+    authorship: Authorship,
 }
 
 /// The result of one step of the iterator.
+#[expect(clippy::large_enum_variant, reason = "most steps return a change")]
 pub enum ChangeStep {
     Change(Change),
     /// No wanted change was found up to the position [`Changes::at`], but more changes may follow.
@@ -94,11 +103,11 @@ struct PendingChange {
     id: ChangeId,
     kind: ChangeKind,
     key: Bytes,
-    /// The location of a put's record, once it is known.
+    /// The location of what it wrote, once that is known. A delete has none if an earlier change of the window has its revision.
     location: Option<RecordLocation>,
 }
 
-/// The window positions of the puts whose record has not been located yet: the last put of each key.
+/// The window positions of the changes whose record has not been located yet: the last of each key.
 type Unresolved = BTreeMap<Bytes, usize>;
 
 impl KvSnapshot {
@@ -144,6 +153,8 @@ impl KvSnapshot {
             is_exhausted,
             with_previous,
             is_done,
+            names: UserNames::default(),
+            authorship: Authorship::default(),
         })
     }
 
@@ -176,12 +187,7 @@ impl KvSnapshot {
                     return Ok(None);
                 }
                 let (kind, replaced) = self.read_change_head(&key, id)?;
-                window.push(PendingChange {
-                    id,
-                    kind,
-                    key: key.clone(),
-                    location: (kind == ChangeKind::Put).then_some(location),
-                });
+                window.push(PendingChange { id, kind, key: key.clone(), location: Some(location) });
                 (next, location) =
                     (replaced.as_ref().map(ChangeId::of), RecordLocation::ReplacedBy(id));
             }
@@ -290,15 +296,20 @@ impl Changes {
         let Some(PendingChange { id, kind, key, location }) = self.window.pop_front() else {
             return Ok(if self.is_exhausted { ChangeStep::End } else { ChangeStep::Nothing });
         };
-        let record = location.map(|location| self.state.fetch(&key, location)).transpose()?;
+        let written = location.map(|location| self.state.fetch(&key, location)).transpose()?;
+        if let Some(written) = &written {
+            self.authorship = self.names.authorship(&self.state, written.authorship)?;
+        }
+        let record = self.names.live_record(&self.state, written)?;
         let previous = match self.with_previous {
             true => self.state.change(id)?.and_then(|change| change.replaced),
             false => None,
         };
-        let previous = previous.and_then(StoredRecord::live);
+        let previous = self.names.live_record(&self.state, previous)?;
         let key = Key::new(key)
             .map_err(|_| bad_value(BadBytes("a change's key has an invalid length")))?;
-        Ok(ChangeStep::Change(Change { revision: id.revision, key, kind, record, previous }))
+        let (revision, authorship) = (id.revision, self.authorship.clone());
+        Ok(ChangeStep::Change(Change { revision, key, kind, record, previous, authorship }))
     }
 
     fn fill(&mut self, wanted: impl Fn(&[u8]) -> bool) -> Result<(), StorageError> {
@@ -322,7 +333,9 @@ impl Changes {
             if let Some(earlier) = unresolved.remove(&key) {
                 window[earlier].location = Some(RecordLocation::ReplacedBy(id));
             }
-            if kind == ChangeKind::Put {
+            if kind == ChangeKind::Put
+                || window.back().is_none_or(|it| it.id.revision < id.revision)
+            {
                 unresolved.insert(key.clone(), window.len());
             }
             window.push_back(PendingChange { id, kind, key, location: None });
@@ -371,7 +384,7 @@ impl Changes {
         unresolved: &mut Unresolved,
         max_links: usize,
     ) -> Result<(), StorageError> {
-        let missing = || bad_value(BadBytes("the record that a put wrote is missing"));
+        let missing = || bad_value(BadBytes("the record that a change wrote is missing"));
         for (key, index) in std::mem::take(unresolved) {
             let pending = &mut self.window[index];
             let mut stored = self.state.get_head(&key)?.ok_or_else(missing)?;

@@ -66,6 +66,7 @@ impl Batch<'_> {
 
     pub(super) fn set_clock_offset(&mut self, ahead_ms: i64) -> Result<Outcome, StorageError> {
         self.txn.put(SYSTEM, CLOCK_OFFSET_KEY, &ahead_ms.to_le_bytes())?;
+        self.authors.clock_offset_ms = Some(ahead_ms);
         Ok(Outcome::None)
     }
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::authorship::AuthorshipCache;
 use super::batch::{Batch, CommandProgress};
 use super::change::ChangeBuffer;
 use super::layout::KvMetadata;
@@ -79,6 +80,7 @@ impl Kv {
     }
 
     fn try_commit(&mut self, entries: &[Entry]) -> Result<CommitAttempt, StorageError> {
+        self.quotas.begin_commit(&self.store)?;
         let txn = self.store.begin();
         let metadata = KvMetadata::decode(txn.metadata());
         let mut batch = Batch {
@@ -101,6 +103,8 @@ impl Kv {
             access: self.access.clone(),
             caller: None,
             etcd: self.etcd.clone(),
+            quotas: &mut self.quotas,
+            authors: AuthorshipCache::default(),
         };
         let plans = plans_of(entries);
         batch.read_ahead(&plans);
@@ -147,8 +151,11 @@ impl Kv {
         if !Arc::ptr_eq(&batch.access, &self.access) {
             (self.access_listener)(&batch.access);
         }
-        let Batch { txn, policy, tombstones_added: tombstones, replica, access, etcd, .. } = batch;
+        let Batch {
+            txn, policy, tombstones_added: tombstones, replica, access, etcd, quotas, ..
+        } = batch;
         txn.commit()?;
+        quotas.end_commit();
         self.policy = policy;
         self.tombstones.added = tombstones;
         self.replica = replica;

@@ -12,14 +12,15 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::change::ChangeKind;
 use super::outcome::MAX_SESSION_READ_BYTES;
+use super::quotas::Effect;
 use super::range_delete::WriteSize;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::plan::{NewExpiry, NewValue, Put, Reply, Step};
 use crate::types::{
-    Condition, Expiry, Increment, Lifetime, MAX_TXN_RESULT_BYTES, Modified, ModifyRefusal, Outcome,
-    PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter,
+    Condition, Expiry, Increment, KeyRange, Lifetime, MAX_TXN_RESULT_BYTES, Modified,
+    ModifyRefusal, Outcome, PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter,
 };
 
 /// The branches chosen, and the steps to execute in order.
@@ -170,7 +171,41 @@ impl Batch<'_> {
                 return Ok(Some(refusal));
             }
         }
+        if self.has_quotas() {
+            let effects = self.effects(steps)?;
+            if let Some(refusal) = self.check_quotas(&effects)? {
+                return Ok(Some(refusal));
+            }
+        }
         self.reserve_history(steps)
+    }
+
+    /// Returns the effects of valid steps on the size of the store. The limit of a delete does not matter, because no put shares its plan.
+    fn effects<'p>(&mut self, steps: &[Resolved<'p>]) -> Result<Vec<Effect<'p>>, StorageError> {
+        let mut effects = Vec::with_capacity(steps.len());
+        for resolved in steps {
+            match resolved.step {
+                Step::Put(put) => {
+                    let source = put.source_key();
+                    let value_len = match (put.value, resolved.sum) {
+                        (NewValue::Given(value), _) => value.len(),
+                        (_, Some(Ok(sum))) => sum.to_string().len(),
+                        _ => {
+                            let with_key = self.usage_of(&KeyRange::only(source))?.bytes;
+                            with_key as usize - source.as_bytes().len()
+                        }
+                    };
+                    if let NewValue::Copied { is_rename: true, .. } = put.value {
+                        effects.push(Effect::Delete(KeyRange::only(source)));
+                    }
+                    effects.push(Effect::Put { key: put.key, value_len });
+                }
+                Step::Delete { key, .. } => effects.push(Effect::Delete(KeyRange::only(key))),
+                Step::DeleteRange { range, .. } => effects.push(Effect::Delete((*range).clone())),
+                Step::Read(_) | Step::DeferredRead { .. } | Step::Branch { .. } => {}
+            }
+        }
+        Ok(effects)
     }
 
     fn check_step(&self, step: &Resolved<'_>) -> Result<Option<Outcome>, StorageError> {

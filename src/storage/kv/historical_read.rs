@@ -9,6 +9,7 @@
 //! A read follows one link for each write of the key since the given change, so the number of retained changes bounds
 //! its cost, even over a whole range. A tombstone or the end of the chain means that the key did not exist.
 
+use super::authorship::UserNames;
 use super::change::{self, ChangeId, ChangeKind};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
 use super::view::{KvSnapshot, Records};
@@ -57,7 +58,7 @@ impl KvSnapshot {
         let Some((location, _)) = found.filter(|(_, stored)| !stored.is_deleted) else {
             return Ok(None);
         };
-        Ok(Some(self.fetch(key.as_bytes(), location)?))
+        Ok(Some(UserNames::default().record(self, self.fetch(key.as_bytes(), location)?)?))
     }
 
     /// Like [`KvSnapshot::records`], for the state immediately after `revision`.
@@ -154,17 +155,16 @@ impl KvSnapshot {
             .map_err(bad_value)
     }
 
-    /// Reads the record of `key` at `location`, with its value.
+    /// Reads the record or tombstone of `key` at `location`, with its value.
     pub(super) fn fetch(
         &self,
         key: &[u8],
         location: RecordLocation,
-    ) -> Result<Record, StorageError> {
+    ) -> Result<StoredRecord, StorageError> {
         let stored = match location {
             RecordLocation::Current => self.get_stored(key)?,
             RecordLocation::ReplacedBy(id) => self.change(id)?.and_then(|change| change.replaced),
         };
-        let record = stored.and_then(StoredRecord::live);
-        record.ok_or(bad_value(BadBytes("a record is missing from its expected location")))
+        stored.ok_or(bad_value(BadBytes("a record is missing from its expected location")))
     }
 }

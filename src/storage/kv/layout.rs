@@ -13,21 +13,24 @@
 //! tree 0, records: key → record
 //!   flags u8 · create_revision u48 · mod_revision minus create_revision u32 · version u16 ·
 //!   [expires_at_ms u64, or lease u64] · [ordinal u32] · [stamp, see `stamp`] ·
-//!   [plain length u32] · value
+//!   [time_ms u48 · user ID u24, see `authorship`] · [plain length u32] · value
 //!   If the value is too large for a leaf, the fields before it stay in the leaf. If one of the
 //!   three numbers does not fit, all are u64 ("wide"), with mod_revision in full. Widths are
 //!   fixed so that an overwrite does not split a full leaf for one more byte.
 //!   flags: bit 0 expires · bit 1 tombstone (create_revision and version are 0) ·
 //!   bit 2 nonzero ordinal · bit 3 attached to a lease (excludes bit 0) ·
 //!   bit 4 stamped, like every record of an eventually consistent store ·
-//!   bit 5 the stamp is that of a reissued version · bit 6 the value is a zstd frame · bit 7 wide
+//!   bit 5 with bit 4: the stamp is that of a reissued version; without: has a time and a user ·
+//!   bit 6 the value is a zstd frame · bit 7 wide
 //! tree 1, system: "membership" → term u64 · index u64 · the membership entry, opaque
 //!   "incarnations" → current and former members, see `incarnations` ·
 //!   "terms" → the first entry of each recent term, see `terms` ·
 //!   "retention" → history limits · "mark/" revision u64 big-endian → time, see `retention` ·
-//!   "compression/"… → dictionaries and savings of this node, see `values`
+//!   "compression/"… → dictionaries and savings of this node, see `values` ·
+//!   "user-id/", "user-name/" → see `authorship` · "quota/" → see `quotas` · "member-quotas" ·
+//!   "held/" → see `holdings` · "token/" → see `token_details`
 //! tree 2, sessions: client name → session
-//!   sequence u64 · used_at u64 (log index, plus 2^63 for an opaque key) · outcome, see `outcome`
+//!   sequence u64 · used_at u64 (log index, plus 2^63 for an opaque key; see `sessions`) · outcome, see `outcome`
 //! tree 3, session ages: used_at u64 big-endian · client name → nothing
 //! tree 4, changes: revision u64 big-endian · ordinal u32 big-endian → change, see `change`
 //!   kind u8 (0 put of a new record, 1 put over a record, 2 delete, 3 expiry) · key length u16 ·
@@ -49,8 +52,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 pub(crate) use self::record::{EncodedRecord, append_head, remaining_value};
 pub use self::record::{
-    MAX_RECORD_HEAD_BYTES, RECORD_HEAD_BYTES, StoredRecord, add_stamp, decode_record,
-    decode_record_head, decode_stamped, decode_stamped_head, encode_record_head,
+    MAX_RECORD_HEAD_BYTES, RECORD_HEAD_BYTES, StoredAuthorship, StoredRecord, add_stamp,
+    decode_record, decode_record_head, decode_stamped, decode_stamped_head, encode_record_head,
 };
 pub use self::stamp::{put_stamp, take_stamp};
 use crate::storage::error::UNSUPPORTED_LEVEL;
@@ -187,9 +190,12 @@ pub(crate) fn age_key(used_at: u64, client: &str) -> Vec<u8> {
     [&used_at.to_be_bytes()[..], client.as_bytes()].concat()
 }
 
-/// Returns the client name in a key of the session age index.
-pub(crate) fn age_client(key: &[u8]) -> Result<&[u8], BadBytes> {
-    key.get(8..).ok_or(BadBytes("a session age key is too short"))
+/// Splits a key of the session age index into the age and the client name.
+pub(crate) fn split_age_key(key: &[u8]) -> Result<(u64, String), BadBytes> {
+    let parts = key.split_first_chunk().and_then(|(used_at, client)| {
+        Some((u64::from_be_bytes(*used_at), String::from_utf8(client.to_vec()).ok()?))
+    });
+    parts.ok_or(BadBytes("a session age key is invalid"))
 }
 
 /// The subject of a deadline.

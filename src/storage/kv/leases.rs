@@ -134,8 +134,12 @@ impl Batch<'_> {
             Some(id) => id,
             None => self.new_lease_id()?,
         };
-        if self.txn.len(LEASES)? >= self.metadata.rules().max_leases {
+        let free = self.metadata.rules().max_leases.saturating_sub(self.txn.len(LEASES)?);
+        if free == 0 {
             return Ok(Outcome::LeaseLimit(LeaseLimit::Leases));
+        }
+        if !self.has_lease_share(free)? {
+            return Ok(Outcome::LeaseLimit(LeaseLimit::Share));
         }
         let clock = self.lease_clock()?;
         let lease =

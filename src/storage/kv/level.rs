@@ -15,6 +15,7 @@ use super::batch::Batch;
 use super::layout::KvMetadata;
 use super::view::KvSnapshot;
 use crate::storage::engine::WriteTxn;
+use crate::storage::error::StorageError;
 use crate::storage::migrate::formats::Formats;
 use crate::storage::migrate::{FIRST_LEVEL, Rules, encode_level};
 use crate::types::{Level, Outcome};
@@ -47,12 +48,16 @@ impl KvMetadata {
 
 impl Batch<'_> {
     /// Raises the protocol level to `level`, if it is lower.
-    pub(super) fn raise_level(&mut self, level: Level) -> Outcome {
+    pub(super) fn raise_level(&mut self, level: Level) -> Result<Outcome, StorageError> {
+        let had_shares = self.metadata.rules().limits_shares;
         self.metadata.raised = self.metadata.raised.max(encode_level(level));
         if self.metadata.rules().starts_at_revision_1 {
             self.metadata.revision = self.metadata.revision.max(1);
         }
-        Outcome::None
+        if self.metadata.rules().limits_shares && !had_shares {
+            self.count_owned_leases()?;
+        }
+        Ok(Outcome::None)
     }
 }
 

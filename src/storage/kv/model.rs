@@ -7,6 +7,7 @@
 //! writes    the operations that write keys, and the rule for overdue keys
 //! leases    leases, their owners and their clock; expiry
 //! history   retention and compaction
+//! quotas    the limits on prefixes
 //! matrix    every guard and every effect for one key
 //! commands  random logs
 //! levels    the operations that each level has
@@ -24,6 +25,7 @@ mod leases;
 #[cfg(test)]
 mod levels;
 pub mod matrix;
+mod quotas;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,6 +56,7 @@ pub struct Model {
     pub clock_ms: u64,
     pub level: Level,
     pub alarms: BTreeSet<Alarm>,
+    pub quotas: BTreeMap<Bytes, QuotaLimits>,
     /// The state that each part of the last command saw, if that was a nested transaction.
     pub part_states: Vec<(ChangeId, Arc<State>)>,
     /// Whether the response to that transaction is read from history.
@@ -69,6 +72,7 @@ pub struct Model {
     leases: Leases,
     access: Access,
     caller: Option<Caller>,
+    clock_ahead_ms: i64,
     last_writes: BTreeMap<String, LastWrite>,
 }
 
@@ -125,8 +129,15 @@ impl Model {
             return outcome;
         }
         let (base, operation) = (self.revision(), &command.operation);
-        let outcome = self.execute(operation, entry.id.index).unwrap_or_else(|refusal| refusal);
-        self.end_revision();
+        let response_marks = self.response_marks.len();
+        let mut outcome = self.execute(operation, entry.id.index).unwrap_or_else(|refusal| refusal);
+        if self.end_revision() > base
+            && let Some(exceeded) = self.exceeded_quota()
+        {
+            self.undo_last_revision();
+            self.response_marks.truncate(response_marks);
+            outcome = Outcome::QuotaExceeded(Box::new(exceeded));
+        }
         self.trim(base, matches!(operation, Operation::Retain(_)));
         if let Some(RequestId { client, sequence }) = command.request_id.clone() {
             let operation = (self.level > FIRST_LEVEL).then(|| operation.clone());
@@ -210,14 +221,19 @@ impl Model {
                 self.alarms.extend(is_on.then_some(*alarm));
                 if *is_on || was_on { Ok(Outcome::None) } else { Err(self.condition_failed(None)) }
             }
+            Operation::SetQuota { prefix, limits } => self.set_quota(prefix, *limits),
+            Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. } => {
+                self.clock_ahead_ms = *ms;
+                Ok(Outcome::None)
+            }
             Operation::Judged(_) => Err(Outcome::Outdated),
             Operation::Tick
             | Operation::BoundHistory(_)
-            | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
             | Operation::RecordFork { .. }
-            | Operation::ClockStep { .. }
+            | Operation::SetMemberQuota { .. }
+            | Operation::RecordTokenUse { .. }
             | Operation::EtcdUrl { .. }
             | Operation::RetireName { .. }
             | Operation::SetMemberAttribute { .. } => Ok(Outcome::None),
@@ -243,6 +259,7 @@ impl Model {
             version: previous.as_ref().map_or(1, |record| record.version + 1),
             end,
             value,
+            authorship: self.authorship(ChangeKind::Put),
         };
         Arc::make_mut(&mut self.records).insert(key.as_bytes().to_vec(), record.clone());
         let (key, kind) = (key.clone(), ChangeKind::Put);
@@ -252,8 +269,20 @@ impl Model {
             kind,
             record: Some(record.clone()),
             previous,
+            authorship: record.authorship.clone(),
         });
-        record
+        without_authorship(record)
+    }
+
+    fn authorship(&self, kind: ChangeKind) -> Authorship {
+        if self.level < 14 {
+            return Authorship::default();
+        }
+        let caller = self.caller.as_ref().filter(|_| kind != ChangeKind::Expire);
+        Authorship {
+            time_ms: Some(self.clock_ms.saturating_sub_signed(self.clock_ahead_ms)),
+            user: caller.map(|caller| caller.user.as_str().into()),
+        }
     }
 
     /// Removes existing keys, and returns their number.
@@ -261,7 +290,15 @@ impl Model {
         let (revision, count) = (self.revision() + 1, keys.len() as u64);
         for key in keys {
             let previous = Arc::make_mut(&mut self.records).remove(key.as_bytes());
-            self.retained.push_back(Change { revision, key, kind, record: None, previous });
+            let authorship = self.authorship(kind);
+            self.retained.push_back(Change {
+                revision,
+                key,
+                kind,
+                record: None,
+                previous,
+                authorship,
+            });
         }
         count
     }
@@ -279,6 +316,11 @@ impl Model {
     fn condition_failed(&self, current: Option<Revision>) -> Outcome {
         Outcome::ConditionFailed { current, revision: self.revision() }
     }
+}
+
+/// Returns a record as the outcome of a write has it.
+fn without_authorship(record: Record) -> Record {
+    Record { authorship: Authorship::default(), ..record }
 }
 
 /// Returns the part of an outcome that a session keeps.

@@ -22,6 +22,8 @@
 //!   16 deleted up to a limit, and keys remain: count, revision
 //!   17 modified: time left, whether the value follows, record head, value length u32, value
 //!   18 not modified: index, revision, cause, its number or lease, time left
+//!   19 quota exceeded: resource (0 bytes, 1 keys), used, limit, growth, prefix length, prefix
+//!   20 too many leases of one user
 //! result    kind u8 · its fields:
 //!    0 put: create_revision u64, version u64
 //!    1 deleted: count u64
@@ -38,7 +40,8 @@ use bytes::{Buf, BufMut, Bytes};
 use super::layout::{self, BadBytes, StoredRecord};
 use crate::eventual::{Dot, HybridTimestamp, Origin, Stamp};
 use crate::types::{
-    Key, Lease, LeaseLimit, Modified, ModifyRefusal, NotOwner, Outcome, Record, TxnResult,
+    Key, Lease, LeaseLimit, Modified, ModifyRefusal, NotOwner, Outcome, QuotaExceeded,
+    QuotaResource, Record, TxnResult,
 };
 
 /// The maximum size of the read results that a session keeps.
@@ -90,6 +93,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Compacted { .. }
         | Outcome::AlreadyCompacted
         | Outcome::Renewals(_)
+        | Outcome::QuotaRefused(_)
         | Outcome::RevisionToCome => put(0, &[]),
         Outcome::Put { revision, create_revision, version } => {
             put(1, &[*revision, *create_revision, *version])
@@ -132,6 +136,13 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
             };
             put(18, &[*index as u64, *revision, kind, number, ttl_ms.unwrap_or(NO_TTL)]);
         }
+        Outcome::QuotaExceeded(exceeded) => {
+            let QuotaExceeded { ref prefix, resource, used, limit, growth } = **exceeded;
+            let is_keys = resource == QuotaResource::Keys;
+            put(19, &[is_keys.into(), used, limit, growth, prefix.len() as u64]);
+            bytes.put_slice(prefix);
+        }
+        Outcome::LeaseLimit(LeaseLimit::Share) => put(20, &[]),
         Outcome::KeyReused => put(13, &[]),
         Outcome::NotOwner(NotOwner(id)) => put(15, &[id.number()]),
         Outcome::Stamped { stamp, outcome } => {
@@ -251,6 +262,18 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
             revision: reader.read_u64()?,
             cause: read_refusal(reader)?,
         },
+        19 => Outcome::QuotaExceeded(Box::new(QuotaExceeded {
+            resource: if reader.read_u64()? == 0 {
+                QuotaResource::Bytes
+            } else {
+                QuotaResource::Keys
+            },
+            used: reader.read_u64()?,
+            limit: reader.read_u64()?,
+            growth: reader.read_u64()?,
+            prefix: reader.read_u64().and_then(|len| reader.take(len as usize))?,
+        })),
+        20 => Outcome::LeaseLimit(LeaseLimit::Share),
         14 => Outcome::Stamped {
             stamp: Stamp {
                 time: HybridTimestamp::from_number(reader.read_u64()?),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::change::{self, ChangeId, ChangeKind};
 use super::history::{HistorySize, put_change};
-use super::layout::{self, BadBytes, MAX_RECORD_HEAD_BYTES, StoredRecord};
+use super::layout::{self, BadBytes, StoredRecord};
 use super::{CHANGES, KV, bad_value};
 use crate::storage::btree::bulk_replace::Decision;
 use crate::storage::engine::{KeptBody, Present};
@@ -106,6 +106,7 @@ impl Batch<'_> {
         }
         self.assign_revision();
         self.unindex_range(range)?;
+        self.quotas.forget_usage(range);
         let removed = self.txn.delete_range(KV, range.clone())?;
         self.saved.records -= size.saved_bytes as i64;
         self.tombstones_added -= (removed - size.count) as i64;
@@ -140,12 +141,12 @@ impl Batch<'_> {
 
     /// Works like [`Batch::measure_range`] without a scan, but its sizes are upper bounds, and it omits the savings. Returns `None` without totals.
     fn max_write_size(&self, range: &KeyRange) -> Result<Option<WriteSize>, StorageError> {
+        let head_len = change::max_record_head_len(&self.metadata);
         Ok(self.txn.totals(range)?.map(|totals| WriteSize {
             count: totals.keys,
-            change_bytes: totals.bytes
-                + totals.keys * change::change_len(&[], MAX_RECORD_HEAD_BYTES),
+            change_bytes: totals.bytes + totals.keys * change::change_len(&[], head_len),
             disk_bytes: 2 * totals.bytes
-                + totals.keys * change::disk_cost(&[], MAX_RECORD_HEAD_BYTES, 0, &self.metadata),
+                + totals.keys * change::disk_cost(&[], head_len, 0, &self.metadata),
             saved_bytes: 0,
         }))
     }
@@ -175,6 +176,7 @@ impl Batch<'_> {
             if is_single {
                 count += u64::from(self.replace_with_tombstone(ChangeKind::Delete, &range.start)?);
             } else {
+                self.quotas.forget_usage(&range);
                 self.tombstone_run(&range, &mut run)?;
                 self.store_changes(&mut run)?;
                 count += run.deletions.len() as u64;
@@ -187,7 +189,8 @@ impl Batch<'_> {
     /// Replaces the first few records of `range` with tombstones, and collects their changes in `run`.
     fn tombstone_run(&mut self, range: &KeyRange, run: &mut Run) -> Result<(), StorageError> {
         let ChangeId { revision, ordinal } = self.next_change_id();
-        let mut tombstone = StoredRecord::tombstone(revision, ordinal);
+        let mut tombstone =
+            StoredRecord::tombstone(revision, ordinal, self.authorship(ChangeKind::Delete)?);
         run.bytes.clear();
         run.deletions.clear();
         run.kept_bodies = self.txn.replace_run(KV, range, |key, existing, new_value| {

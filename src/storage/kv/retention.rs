@@ -12,7 +12,7 @@
 //! * A transaction that exceeds the limits by itself and has to read its response from history is kept for
 //!   [`RESPONSE_MS`].
 //!
-//! Changes carry no timestamp. To enforce the maximum age, they are grouped into time buckets, called *marks*. A mark
+//! To enforce the maximum age without reading them, changes are grouped into time buckets, called *marks*. A mark
 //! is an entry of the system tree with the first revision and the end time of its bucket. The first change after the
 //! end of the last mark starts a new mark, which lasts 1/[`MARKS_PER_MAX_AGE`] of the maximum age. All changes of a
 //! mark were made before its end, and are trimmed together when that end is older than the maximum age. An idle store

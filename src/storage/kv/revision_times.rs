@@ -1,6 +1,7 @@
 //! The revisions of the history that may have been current at a wall-clock time.
 //!
-//! Changes carry no timestamp, but the time marks of the retention bound them. The answer is exact if no key of interest
+//! A binary search of the versions' times (`authorship`) gives the exact answer. Versions of an eventually consistent store or of
+//! an older level have no time, but the time marks of the retention bound them. The answer is then exact if no key of interest
 //! changed within those bounds.
 
 use super::batch::Batch;
@@ -65,6 +66,10 @@ impl KvSnapshot {
         let (earlier, later) = steps.split_at(reading.era);
         let start = earlier.last().map_or(0, |step| step.revision);
         let end = later.first().map_or(self.revision(), |step| step.revision);
+        let end = self.last_revision_by(reading.ms, start, end)?;
+        if end > start && self.time_of(end)?.is_some() {
+            return Ok((end, end));
+        }
         // The marks of an eventually consistent store follow the wall clock, so a step invalidates them.
         let is_eventual = self.replica()?.is_some();
         if !later.is_empty() && is_eventual {
@@ -84,6 +89,35 @@ impl KvSnapshot {
         let (first, _) = self.marked_revisions_at(log_ms.saturating_sub(drift_ms))?;
         let (_, last) = self.marked_revisions_at(log_ms + drift_ms)?;
         Ok((first.max(start).min(end), last.max(start).min(end)))
+    }
+
+    /// Returns the last revision from `first` to `last` that is not known to be later than `unix_ms`.
+    fn last_revision_by(
+        &self,
+        unix_ms: u64,
+        first: Revision,
+        mut last: Revision,
+    ) -> Result<Revision, StorageError> {
+        let mut first = first.max(self.metadata.trimmed).min(last);
+        while first < last {
+            let middle = first + (last - first).div_ceil(2);
+            if self.time_of(middle)?.is_some_and(|time_ms| time_ms > unix_ms) {
+                last = middle - 1;
+            } else {
+                first = middle;
+            }
+        }
+        Ok(last)
+    }
+
+    /// Returns the recorded time of a revision, if the history has its changes.
+    fn time_of(&self, revision: Revision) -> Result<Option<u64>, StorageError> {
+        let first = match self.changes(revision, false) {
+            Ok(changes) => changes.expecting(1).next().transpose()?,
+            Err(HistoryError::Storage(error)) => return Err(error),
+            Err(_) => None,
+        };
+        Ok(first.filter(|it| it.revision == revision).and_then(|it| it.authorship.time_ms))
     }
 
     /// Moves both bounds inwards past the revisions that did not change `range`.

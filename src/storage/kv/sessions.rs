@@ -10,7 +10,10 @@
 //! be applied again. Age is measured in log indexes, so every node evicts the same session.
 //!
 //! An opaque key ([`RequestId::opaque`]) is a session with one write. These sessions have their own limit and their own
-//! section of the age index, so neither kind evicts the other.
+//! section of the age index, so neither kind evicts the other. Nor does one user evict the sessions of another at once
+//! (`spared`).
+
+mod spared;
 
 use std::cmp::Ordering;
 
@@ -79,7 +82,8 @@ fn find_outcome(
     digest: Option<u32>,
 ) -> Result<Option<Outcome>, StorageError> {
     let own = load(&request_id.client)?;
-    let own_used_at = own.as_ref().map(|session| session.used_at);
+    let own_used_at =
+        own.as_ref().map(|session| session.used_at).filter(|age| !spared::is_spared(*age));
     if let Some(outcome) = own.and_then(|session| stored_outcome(session, request_id, digest)) {
         return Ok(Some(outcome));
     }
@@ -144,14 +148,15 @@ pub(super) fn record_outcome(
     let is_opaque = request_id.is_opaque() && metadata.rules().separates_opaque_keys;
     let first_age = if is_opaque { OPAQUE_AGES } else { 0 };
     let used_at = first_age + index;
-    // The metadata counts only the sessions of clients.
     match load(txn, client)? {
+        Some(before) if spared::is_spared(before.used_at) => {
+            spared::remove(txn, before.used_at, client)?;
+            make_room(txn, metadata, first_age, client)?;
+        }
         Some(before) => {
             txn.delete(AGES, &layout::age_key(before.used_at, client))?;
         }
-        None if is_opaque && txn.len(SESSIONS)? < metadata.sessions + MAX_OPAQUE_KEYS => {}
-        None if !is_opaque && metadata.sessions < MAX_SESSIONS => metadata.sessions += 1,
-        None => evict_oldest(txn, first_age)?,
+        None => make_room(txn, metadata, first_age, client)?,
     }
     let (sequence, outcome) = (request_id.sequence, outcome.clone());
     let session = Session { sequence, used_at, digest, outcome };
@@ -160,13 +165,38 @@ pub(super) fn record_outcome(
     Ok(())
 }
 
-/// Evicts the oldest session in the section of the age index that starts at `first_age`.
-fn evict_oldest(txn: &mut WriteTxn<'_>, first_age: u64) -> Result<(), StorageError> {
-    let section = KeyRange { start: layout::age_key(first_age, "").into(), end: None };
-    let oldest = txn.range(AGES, section)?.keys().next();
-    if let Some(key) = oldest.transpose()? {
-        txn.delete(SESSIONS, layout::age_client(&key).map_err(bad_value)?)?;
-        txn.delete(AGES, &key)?;
+/// Makes room for a session of `client` in the section of the age index that starts at `first_age`.
+fn make_room(
+    txn: &mut WriteTxn<'_>,
+    metadata: &mut KvMetadata,
+    first_age: u64,
+    client: &str,
+) -> Result<(), StorageError> {
+    // The metadata counts only the sessions of clients.
+    if first_age == OPAQUE_AGES {
+        let others = txn.len(SESSIONS)?.saturating_sub(metadata.sessions);
+        if others < MAX_OPAQUE_KEYS || others < MAX_OPAQUE_KEYS + spared::count(txn)? {
+            return Ok(());
+        }
+    } else if metadata.sessions < MAX_SESSIONS {
+        metadata.sessions += 1;
+        return Ok(());
+    }
+    let Some((used_at, oldest)) = oldest_from(txn, first_age)? else { return Ok(()) };
+    txn.delete(AGES, &layout::age_key(used_at, &oldest))?;
+    let is_of_other_user = RequestId::user_of(&oldest) != RequestId::user_of(client);
+    if !(is_of_other_user
+        && metadata.rules().limits_shares
+        && spared::try_add(txn, &oldest, metadata.clock_ms)?)
+    {
+        txn.delete(SESSIONS, oldest.as_bytes())?;
     }
     Ok(())
+}
+
+/// Returns the age and the client of the first entry of the age index from `first_age` on.
+fn oldest_from(txn: &WriteTxn<'_>, first_age: u64) -> Result<Option<(u64, String)>, StorageError> {
+    let section = KeyRange { start: layout::age_key(first_age, "").into(), end: None };
+    let first = txn.range(AGES, section)?.keys().next().transpose()?;
+    first.map(|key| layout::split_age_key(&key).map_err(bad_value)).transpose()
 }

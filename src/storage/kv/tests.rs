@@ -1,7 +1,7 @@
-//! Tests of the state machine's basic rules, and helpers for the submodules. `model` compares the store with a
-//! reference model; the other submodules test one feature each.
+//! Tests of the basic rules, and helpers for the submodules. `model` compares with a reference model; the others test one feature each.
 
 mod access;
+mod authorship;
 mod by_change;
 mod compact;
 #[cfg(not(feature = "rocksdb"))]
@@ -16,9 +16,11 @@ mod level;
 mod model;
 mod modify;
 mod overdue;
+mod quotas;
 mod recent;
 mod replica;
 mod retention;
+mod shares;
 mod terms;
 mod totals;
 #[cfg(not(feature = "rocksdb"))]
@@ -101,6 +103,25 @@ impl Driver {
 
     fn apply(&mut self, operation: Operation) -> Outcome {
         self.apply_with_request_id(None, operation)
+    }
+
+    /// Creates a driver whose store is at the newest level, and whose first write has revision 2.
+    fn at_newest_level() -> Driver {
+        let mut driver = Driver::new();
+        driver.apply(Operation::Raise { level: NEWEST_LEVEL });
+        driver
+    }
+
+    /// Returns the entry of a user's command. Only `root` is an admin.
+    fn entry_of(&mut self, user: &str, command: Command) -> Entry {
+        let caller = Caller { user: user.into(), is_admin: user == ROOT };
+        let payload = Payload::Judged { epoch: self.kv.access().epoch, caller, command };
+        Entry { payload, ..self.entry(None, Operation::Tick) }
+    }
+
+    fn apply_as(&mut self, user: &str, time_ms: u64, operation: Operation) -> Outcome {
+        let entry = self.entry_of(user, Command { time_ms, request_id: None, operation });
+        self.kv.apply(vec![entry]).unwrap().remove(0)
     }
 
     fn snapshot(&self) -> KvSnapshot {

@@ -1,6 +1,6 @@
 //! Sliding time windows over revisions, by the log clock.
 //!
-//! A window answers which revisions were written within a recent period, although changes carry no timestamp. It is a
+//! A window answers which revisions were written within a recent period, without reading them. It is a
 //! short list of time buckets (*marks*), each of which covers the revisions written during one [`MARK_PERIOD_MS`]. It
 //! is stored as one entry of the system tree, and rewritten once per period.
 

@@ -39,7 +39,7 @@ impl Usage {
     }
 
     /// Removes a key. A correction may pass below zero before it ends.
-    fn remove_key(&mut self, bytes: usize) {
+    pub(super) fn remove_key(&mut self, bytes: usize) {
         self.keys = self.keys.wrapping_sub(1);
         self.bytes = self.bytes.wrapping_sub(bytes as u64);
     }

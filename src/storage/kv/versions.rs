@@ -5,12 +5,13 @@
 //! iterator can also return the one version before those. Whether earlier versions existed is then unknown, which
 //! [`Versions::is_truncated`] reports.
 
+use super::authorship::UserNames;
 use super::change::{ChangeId, ChangeKind};
 use super::historical_read::{HistoryError, RecordLocation};
 use super::layout::StoredRecord;
 use super::view::KvSnapshot;
 use crate::storage::error::StorageError;
-use crate::types::{Key, Record, Revision};
+use crate::types::{Authorship, Key, Record, Revision};
 
 /// The version of a key that one revision wrote.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub struct Version {
     pub kind: ChangeKind,
     /// The new record, or `None` for a delete.
     pub record: Option<Record>,
+    pub authorship: Authorship,
 }
 
 /// An iterator over versions; see [`KvSnapshot::versions`]. It holds one record at a time and stops after the first
@@ -28,6 +30,7 @@ pub struct Versions {
     key: Key,
     next: Option<(RecordLocation, StoredRecord)>,
     is_truncated: bool,
+    names: UserNames,
 }
 
 impl KvSnapshot {
@@ -40,7 +43,8 @@ impl KvSnapshot {
         };
         // If history was trimmed, a key without any entry may still have existed.
         let is_truncated = next.is_none() && self.metadata.oldest() > 0;
-        Ok(Versions { state: self.clone(), key: key.clone(), next, is_truncated })
+        let names = UserNames::default();
+        Ok(Versions { state: self.clone(), key: key.clone(), next, is_truncated, names })
     }
 }
 
@@ -74,11 +78,10 @@ impl Versions {
                 return Ok(None); // the kind of delete is no longer known
             }
         }
-        let record = match stored.is_deleted {
-            true => None,
-            false => Some(self.state.fetch(self.key.as_bytes(), location)?),
-        };
-        Ok(Some(Version { revision: id.revision, kind, record }))
+        let authorship = self.names.authorship(&self.state, stored.authorship)?;
+        let whole = (!stored.is_deleted).then(|| self.state.fetch(self.key.as_bytes(), location));
+        let record = self.names.live_record(&self.state, whole.transpose()?)?;
+        Ok(Some(Version { revision: id.revision, kind, record, authorship }))
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
+use super::authorship::UserNames;
 use super::change::{self, ChangeEntry, ChangeId};
 use super::historical_read::RecordLocation;
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
@@ -154,7 +155,7 @@ impl KvSnapshot {
     /// Returns the record of `key`.
     #[inline]
     pub fn get(&self, key: &Key) -> Result<Option<Record>, StorageError> {
-        Ok(self.get_stored(key.as_bytes())?.and_then(StoredRecord::live))
+        UserNames::default().live_record(self, self.get_stored(key.as_bytes())?)
     }
 
     /// Runs one step of a scrub. This state must be that of a checkpoint, so that all of it is on disk.
@@ -219,6 +220,7 @@ pub struct Records {
     change: ChangeId,
     reverse: bool,
     keys_only: bool,
+    names: UserNames,
 }
 
 impl Records {
@@ -230,7 +232,8 @@ impl Records {
         keys_only: bool,
     ) -> Records {
         let inner = state.snapshot.range(KV, range.clone()).skip_deleted_before(change.revision);
-        Records { state: state.clone(), inner, change, reverse, keys_only }
+        let names = UserNames::default();
+        Records { state: state.clone(), inner, change, reverse, keys_only, names }
     }
 }
 
@@ -239,14 +242,18 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         let keys_only = self.keys_only;
-        self.next_with(|state, entry, change| read_record(state, entry, change, keys_only))
+        let found =
+            self.next_with(|state, entry, change| read_record(state, entry, change, keys_only))?;
+        Some(found.and_then(|(key, stored)| Ok((key, self.names.record(&self.state, stored)?))))
     }
 }
 
 impl Records {
     /// Returns the next record without its value, and the length of that value, which is not read.
     pub fn next_sized(&mut self) -> Option<Result<(Key, Record, usize), StorageError>> {
-        self.next_with(read_sized)
+        Some(self.next_with(read_sized)?.and_then(|(key, stored, value_len)| {
+            Ok((key, self.names.record(&self.state, stored)?, value_len))
+        }))
     }
 
     /// Returns the first result that `read` finds in the remaining entries.
@@ -275,11 +282,11 @@ fn read_record(
     entry: EntryRef<'_>,
     change: ChangeId,
     keys_only: bool,
-) -> Result<Option<(Key, Record)>, StorageError> {
+) -> Result<Option<(Key, StoredRecord)>, StorageError> {
     let Some((location, mut record)) = find_live(state, &entry, change)? else { return Ok(None) };
     if !keys_only {
         record = match location {
-            RecordLocation::Current => state.decode_record(entry.key, entry.value()?)?.0.record,
+            RecordLocation::Current => state.decode_record(entry.key, entry.value()?)?.0,
             RecordLocation::ReplacedBy(_) => state.fetch(entry.key, location)?,
         };
     }
@@ -291,7 +298,7 @@ fn read_sized(
     state: &KvSnapshot,
     entry: EntryRef<'_>,
     change: ChangeId,
-) -> Result<Option<(Key, Record, usize)>, StorageError> {
+) -> Result<Option<(Key, StoredRecord, usize)>, StorageError> {
     let Some((location, record)) = find_live(state, &entry, change)? else { return Ok(None) };
     let size = match location {
         RecordLocation::Current => ValueSize::of(KV, &entry),
@@ -309,10 +316,10 @@ pub(super) fn find_live(
     state: &KvSnapshot,
     entry: &EntryRef<'_>,
     change: ChangeId,
-) -> Result<Option<(RecordLocation, Record)>, StorageError> {
+) -> Result<Option<(RecordLocation, StoredRecord)>, StorageError> {
     let current = layout::decode_record_head(&mut entry.head()).map_err(bad_value)?;
     let found = state.walk_back(entry.key, current, change)?;
-    Ok(found.and_then(|(location, stored)| Some((location, stored.live()?))))
+    Ok(found.filter(|(_, stored)| !stored.is_deleted))
 }
 
 fn copy_key(entry: &EntryRef<'_>) -> Result<Key, StorageError> {

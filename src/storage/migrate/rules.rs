@@ -41,6 +41,10 @@ pub(crate) struct Rules {
     pub records_examined_values: bool,
     /// Whether the time mark of a store's first write says that no change precedes it.
     pub marks_first_write: bool,
+    /// Whether versions and stored tokens record their time, and versions their user.
+    pub records_authorship: bool,
+    /// Whether a user may fill only a share of the leases, and cannot evict the sessions of others at once.
+    pub limits_shares: bool,
 }
 
 /// The rules by level. They are looked up several times for each command.
@@ -68,9 +72,12 @@ impl Rules {
             max_prefixes: 256,
             evicts_stored_tokens: level < 8,
             revocation_purges_tokens: true,
+            shares_extended_tokens: false,
         };
+        let large_access =
+            AccessRules { shares_extended_tokens: level >= 14, ..AccessRules::CURRENT };
         Rules {
-            access: if level >= 11 { AccessRules::CURRENT } else { small_access },
+            access: if level >= 11 { large_access } else { small_access },
             max_leases: if level >= 7 { MAX_LEASES } else { 65_536 },
             max_lease_keys: if level >= 11 { MAX_LEASE_KEYS } else { 4_096 },
             starts_at_revision_1: level >= 7,
@@ -88,6 +95,8 @@ impl Rules {
             compresses_values: level >= 12,
             records_examined_values: level >= 13,
             marks_first_write: level >= 13,
+            records_authorship: level >= 14,
+            limits_shares: level >= 14,
         }
     }
 }

@@ -120,6 +120,10 @@ impl Present<'_> {
         &self.stored.head
     }
 
+    pub(crate) fn value_len(&self) -> usize {
+        self.stored.head.len() + self.stored.body.len()
+    }
+
     pub fn body(&self) -> Result<Bytes, StorageError> {
         Ok(self.stored.body.clone())
     }
@@ -283,6 +287,11 @@ impl<'a> WriteTxn<'a> {
     /// Returns `None`: RocksDB has no totals.
     pub(crate) fn totals(&self, _: &KeyRange) -> Result<Option<Totals>, StorageError> {
         Ok(None)
+    }
+
+    /// Does nothing: RocksDB has no totals.
+    pub(crate) fn update_totals(&mut self) -> Result<(), StorageError> {
+        Ok(())
     }
 
     /// Removes a key. Returns whether it existed.

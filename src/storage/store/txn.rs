@@ -200,6 +200,11 @@ impl<'a> WriteTxn<'a> {
         totals::of_range(&self.store.draft, self.tree(RECORDS)?, range)
     }
 
+    /// Computes the totals that this transaction has left pending.
+    pub(crate) fn update_totals(&mut self) -> Result<(), StorageError> {
+        self.change(RECORDS, |draft, tree| totals::update(draft, *tree))
+    }
+
     /// Removes a key and returns whether it existed.
     pub fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool, StorageError> {
         self.change(tree, |draft, tree| btree::remove(draft, tree, key))
@@ -236,7 +241,7 @@ impl<'a> WriteTxn<'a> {
     /// Atomically makes the changes visible to new snapshots. They become durable at the next
     /// checkpoint. Returns the transaction's number, or the previous number if nothing changed.
     pub fn commit(mut self) -> Result<TxnId, StorageError> {
-        self.change(RECORDS, |draft, tree| totals::update(draft, *tree))?;
+        self.update_totals()?;
         let before = self.store.root();
         if self.root == before {
             return Ok(before.txn);

@@ -19,6 +19,16 @@ Name = tuple[str, ...]
 # In an item, every integer is the id of an item, except under these keys.
 NOT_IDS = {"crate_id", "span", "attrs"}
 
+# The fields that structs have gained. Programs build these structs with `..Default::default()` (docs/COMPATIBILITY.md).
+ADDED_FIELDS = {
+    "Item": {"time_ms", "user"},
+    "Version": {"time_ms", "user"},
+    "Record": {"authorship"},
+    "Token": {"label", "created_at_ms", "last_used_at_ms"},
+    "Login": {"label"},
+    "LoggedIn": {"token_id"},
+}
+
 
 def read(path: Path) -> Json:
     """Reads a file without rustdoc's copies of blanket impls for each type, which are most of it and add nothing."""
@@ -31,6 +41,9 @@ def read(path: Path) -> Json:
             for key in ("impls", "implementations"):
                 if isinstance(inner, dict) and key in inner:
                     inner[key] = [number for number in inner[key] if str(number) in index]
+        if "struct" in item["inner"] and item["name"] in ADDED_FIELDS:
+            plain, added = item["inner"]["struct"]["kind"]["plain"], ADDED_FIELDS[item["name"]]
+            plain["fields"] = [number for number in plain["fields"] if index[str(number)]["name"] not in added]
     return {**doc, "index": index}
 
 

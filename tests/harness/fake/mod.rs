@@ -233,7 +233,7 @@ impl Fake {
         let mut store = self.store();
         let value = Bytes::from(vec![b'v'; value_bytes]);
         let (create_revision, mod_revision, version) = (2, 2, 1);
-        let record = Record { create_revision, mod_revision, version, end: Expiry::Never, value };
+        let record = Record { create_revision, mod_revision, version, value, ..Record::default() };
         let pairs = (0..keys).map(|n| (Bytes::from(format!("key{n:08}")), record.clone()));
         store.map = Arc::new(pairs.collect());
         (store.revision, store.history) = (2, vec![Arc::default(); 2]);

@@ -83,6 +83,9 @@ impl Store {
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
             | Operation::RecordFork { .. }
+            | Operation::SetQuota { .. }
+            | Operation::SetMemberQuota { .. }
+            | Operation::RecordTokenUse { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
@@ -130,7 +133,14 @@ impl Store {
                 let create_revision = old.map_or(next, |old| old.create_revision);
                 let version = old.map_or(1, |old| old.version + 1);
                 let (mod_revision, end) = (next, expiry_for(lifetime));
-                let record = Record { create_revision, mod_revision, version, end, value };
+                let record = Record {
+                    create_revision,
+                    mod_revision,
+                    version,
+                    end,
+                    value,
+                    ..Record::default()
+                };
                 map.insert(key.into_bytes(), record);
                 Outcome::Put { revision: next, create_revision, version }
             }
@@ -186,6 +196,7 @@ impl Store {
                     version,
                     end: expiry_for(*lifetime),
                     value,
+                    ..Record::default()
                 };
                 map.insert(key.clone().into_bytes(), record);
                 TxnResult::Put { create_revision, version }

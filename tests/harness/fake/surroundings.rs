@@ -9,12 +9,20 @@ use conure_node::actors::messages::replica::{LocalReplica, ReplicaReport, Replic
 use conure_node::actors::messages::{RequestError, Service};
 use conure_storage::storage::kv::terms::Terms;
 use conuredb::api::health::ClusterHealth;
-use conuredb::types::{MemberAttributes, NodeId, Revision};
+use conuredb::types::{MemberAttributes, NodeId, QuotaUse, Revision, TokenDetails, TokenHash};
 use futures_util::future::BoxFuture;
 
 pub struct NoDiagnostics;
 
 impl Diagnostics for NoDiagnostics {
+    fn prefix_quotas(&self) -> Arc<Vec<QuotaUse>> {
+        Arc::default()
+    }
+
+    fn token_details(&self) -> Result<BTreeMap<TokenHash, TokenDetails>, RequestError> {
+        Ok(BTreeMap::new())
+    }
+
     fn backlog(&self) -> Backlog {
         Backlog::Nothing
     }

@@ -66,7 +66,12 @@ impl View for FakeView {
                 continue;
             }
             let kind = if after.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
-            versions.push(Version { revision, kind, record: after.cloned() });
+            versions.push(Version {
+                revision,
+                kind,
+                record: after.cloned(),
+                authorship: Default::default(),
+            });
         }
         Ok(Box::new(Versions { remaining: versions, is_trimmed: self.oldest > 0 }))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use conure_node::actors::messages::RequestError;
 use conuredb::api::access::Role;
-use conuredb::types::{Access, Expiry, Modified, Outcome, Record};
+use conuredb::types::{Access, Modified, Outcome, Record};
 use serde_json::json;
 
 use crate::http::contract::authorization;
@@ -107,7 +107,7 @@ async fn revocation_during_a_request_is_marked() {
 async fn touch_during_change(server: &Server, headers: &[&str], rules: Arc<Access>) -> Reply {
     let value = bytes::Bytes::new();
     let record =
-        Record { create_revision: 1, mod_revision: 1, version: 1, end: Expiry::Never, value };
+        Record { create_revision: 1, mod_revision: 1, version: 1, value, ..Record::default() };
     let mut modified = Modified::from(record);
     modified.has_value = false;
     server.fake.respond_with(Outcome::Modified(Box::new(modified)));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use conure_base::config::Limits;
-use conure_node::actors::messages::{Batch, ChangeKind, Event, RequestError, Watch};
+use conure_node::actors::messages::{Batch, Change, ChangeKind, Event, RequestError, Watch};
 use conuredb::http::HttpOptions;
-use conuredb::types::{Expiry, Key, KeyRange, Record, Revision};
+use conuredb::types::{Key, KeyRange, Record, Revision};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
@@ -22,8 +22,8 @@ fn record(revision: Revision, value: &[u8]) -> Record {
         create_revision: 2,
         mod_revision: revision,
         version: 2,
-        end: Expiry::Never,
         value: Bytes::copy_from_slice(value),
+        ..Record::default()
     }
 }
 
@@ -31,7 +31,8 @@ fn event(revision: Revision, key: &[u8], value: Option<&[u8]>, before: Option<&[
     let key = Key::new(key.to_vec()).unwrap();
     let kind = if value.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
     let record_of = |value: &[u8]| record(revision, value);
-    Event::new(revision, kind, key, value.map(record_of), before.map(|value| record(2, value)))
+    let (record, previous) = (value.map(record_of), before.map(|value| record(2, value)));
+    Event::new(Change { revision, kind, key, record, previous, authorship: Default::default() })
 }
 
 fn batch(events: Vec<Event>, complete_revision: Revision, with_previous: bool) -> Arc<Batch> {

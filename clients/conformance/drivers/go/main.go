@@ -327,7 +327,10 @@ func open[T any](sequence iter.Seq2[T, error], encode func(T) object) {
 func item(i conuredb.Item) object { return event(conuredb.Event{Item: i, Kind: conuredb.EventPut}) }
 
 func event(e conuredb.Event) object {
-	return object{"key": []byte(e.Key), "value": e.Value, "revision": fmt.Sprint(e.Revision), "kind": e.Kind, "lease": e.Lease}
+	return object{
+		"key": []byte(e.Key), "value": e.Value, "revision": fmt.Sprint(e.Revision), "kind": e.Kind, "lease": e.Lease,
+		"timeMs": e.Time.UnixMilli(), "user": e.User,
+	}
 }
 
 func change(c conuredb.Change) object {

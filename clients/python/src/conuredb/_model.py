@@ -6,7 +6,7 @@ import math
 import operator
 from base64 import b64decode
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 from urllib.parse import quote_from_bytes
 
@@ -28,6 +28,10 @@ class Item:
     version: int
     lease: str | None = None
     ttl: float | None = None
+    time_ms: int | None = field(default=None, kw_only=True, compare=False)
+    """The time of its last write in milliseconds since the Unix epoch, if the store has recorded it."""
+    user: str | None = field(default=None, kw_only=True, compare=False)
+    """The user who made that write."""
 
     @property
     def text(self) -> str:
@@ -41,7 +45,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Event(Item):
-    """A change of a key. Unless it is a put, only `key`, `revision` and `previous` are meaningful."""
+    """A change of a key. Unless it is a put, only `key`, `revision`, `time_ms`, `user` and `previous` are meaningful."""
 
     kind: Literal["put", "delete", "expire"] = "put"
     previous: Item | None = None
@@ -88,6 +92,8 @@ def item_fields(document: Document) -> Document:
         "create_revision": document.get("create_revision", 0),
         "version": document.get("version", 0),
         "lease": document.get("lease"),
+        "time_ms": document.get("time_ms"),
+        "user": document.get("user"),
     }
 
 

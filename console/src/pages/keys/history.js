@@ -5,7 +5,7 @@ import { getKey, putAction } from "../../api/keys.js";
 import { mayWrite } from "../../api/session.js";
 import { encode, escape, fromByteString } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
-import { size } from "../../lib/format.js";
+import { dateAndTime, size } from "../../lib/format.js";
 import { comparison } from "../../ui/comparison.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h, patch } from "../../ui/dom.js";
@@ -14,7 +14,7 @@ import { badge, button, empty, go, load, rowButton, table, toast } from "../../u
 
 /**
  * @import {Bytes} from "../../lib/bytes.js"
- * @typedef {{kind: string, revision: number, version?: number, value?: string, value_base64?: string}} Item
+ * @typedef {{kind: string, revision: number, version?: number, value?: string, value_base64?: string, time_ms?: number, user?: string}} Item
  * @typedef {{title: string, change: string, revision: number, value: Bytes | undefined}} Version
  */
 
@@ -47,6 +47,7 @@ export function historyView({ pane, tree, signal }, key) {
     /** @param {Version} version @param {number} index */
     const row = (version, index) => {
       const { value, title, change } = version;
+      const { time_ms, user } = items[index];
       const action =
         value &&
         (!revision && index === 0
@@ -55,6 +56,8 @@ export function historyView({ pane, tree, signal }, key) {
       return [
         `${version.revision}`,
         change,
+        time_ms === undefined ? "–" : dateAndTime(time_ms),
+        user ?? "–",
         value ? size(value.length) : "–",
         h("div", "segments", choice(version, 0), choice(version, 1)),
         action,
@@ -67,7 +70,7 @@ export function historyView({ pane, tree, signal }, key) {
       fill(difference, comparison(pair[0] ?? none, pair[1] ?? none));
       patch(
         list,
-        table("Versions", ["Revision", "Change", "Size", "Compare", ""], versions.map(row)),
+        table("Versions", ["Revision", "Change", "Time", "User", "Size", "Compare", ""], versions.map(row)),
         h(
           "div",
           "actions",

@@ -6,7 +6,7 @@ import { mayWrite, session } from "../../api/session.js";
 import { watch } from "../../api/watch.js";
 import { escape } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
-import { duration, size, time } from "../../lib/format.js";
+import { dateAndTime, duration, size, time } from "../../lib/format.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h, patch } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
@@ -90,6 +90,8 @@ function describe({ value, revision, lease, expiresAt }, entry) {
     Revision: `${revision}`,
     "Created in": entry && `${entry.create_revision}`,
     Version: entry && `${entry.version}`,
+    Written: entry?.time_ms !== undefined && dateAndTime(entry.time_ms),
+    By: entry?.user,
     Lease: lease && h("a", { class: "mono", href: href("leases", lease) }, lease),
     Expires: !lease && (expiresAt ? `in ${duration(expiresAt - Date.now())}` : "Never"),
   });

@@ -17,7 +17,7 @@ use conure_storage::storage::store::cursor::Bounds;
 use conure_storage::storage::store::snapshot::{Reader, Snapshot};
 use conure_storage::storage::store::txn::PREFETCH_KEYS;
 use conure_storage::storage::store::{Store, StoreOptions};
-use conuredb::types::{Expiry, KeyRange, Record};
+use conuredb::types::{KeyRange, Record};
 
 pub use self::machine::ConureMachine;
 use super::{Options, Order, Pair, Tree, ValueVisitor, View};
@@ -72,13 +72,7 @@ fn convert_to_records(disk: &Arc<dyn Disk>, options: Options) -> Result<(), Engi
     }
     let plain = Store::open(disk, PLAIN_FILE, store_options(options))?;
     let mut store = Store::open(disk, FILE, store_options(options))?;
-    let record = Record {
-        create_revision: 1,
-        mod_revision: 1,
-        version: 1,
-        end: Expiry::Never,
-        value: Bytes::new(),
-    };
+    let record = Record { create_revision: 1, mod_revision: 1, version: 1, ..Record::default() };
     let (header, len) = encode_record_head(&record.into());
     let mut txn = store.begin();
     for pair in plain.snapshot().range(TREE, Bounds::ALL) {

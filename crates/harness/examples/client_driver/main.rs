@@ -326,6 +326,7 @@ async fn take(watcher: &mut Watcher, count: usize) -> Result<Value, ClientError>
         && let Some(Event { kind, item, previous }) = watcher.next().await.transpose()?
     {
         let mut event = record(&item.key, item.value.as_deref(), item.mod_revision, kind.name());
+        (event["timeMs"], event["user"]) = (json!(item.time_ms), json!(item.user));
         event["previous"] = json!(previous.map(|old| record(
             &item.key,
             old.value.as_deref(),
@@ -339,6 +340,7 @@ async fn take(watcher: &mut Watcher, count: usize) -> Result<Value, ClientError>
 
 fn item(item: &Item) -> Value {
     let mut record = record(&item.key, item.value.as_deref(), item.mod_revision, "put");
+    (record["timeMs"], record["user"]) = (json!(item.time_ms), json!(item.user));
     record["lease"] = json!(item.lease.map(|id| id.to_string()));
     record
 }

@@ -50,6 +50,8 @@ pub fn record(record: &Record, keys_only: bool) -> Value {
         "version": record.version,
         "expires_at_ms": record.expires_at_ms(),
         "lease": record.lease().map(|id| id.to_string()),
+        "time_ms": record.authorship.time_ms,
+        "user": record.authorship.user,
     })
 }
 

@@ -12,7 +12,8 @@ use super::{Method, Reply, Request};
 use crate::deadlines::Deadlines;
 
 /// The codes of the errors that report an outcome of the state machine.
-const OUTCOME_CODES: [&str; 6] = [
+const OUTCOME_CODES: [&str; 7] = [
+    "quota_exceeded",
     "condition_failed",
     "key_not_found",
     "lease_not_found",
@@ -118,6 +119,13 @@ pub fn reports(
         Outcome::Lease(lease) => (
             200,
             json!({"id": lease.id.to_string(), "ttl_ms": lease.ttl_ms, "expires_at_ms": lease.expires_at_ms}),
+        ),
+        Outcome::QuotaExceeded(exceeded) => (
+            409,
+            json!({
+                "code": "quota_exceeded", "prefix": String::from_utf8_lossy(&exceeded.prefix), "used": exceeded.used,
+                "limit": exceeded.limit, "retryable": false,
+            }),
         ),
         Outcome::NoLease(_) => (404, json!({"code": "lease_not_found"})),
         Outcome::Modified(modified) if modified.has_value => {

@@ -4,6 +4,7 @@ use conure_node::actors::messages::{Join, RequestError};
 use conuredb::types::AskedBy;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
+use super::convergence::{CONVERGENCE_TIMEOUT, POLL_INTERVAL};
 use super::settings::{AMPLE_QUOTA_BYTES, Settings};
 use super::{Operator, RESTART_DELAY, etcd_admin};
 use crate::client::{self, MEMBERSHIP_TIMEOUT, join_request, remove, send_join};
@@ -54,8 +55,17 @@ pub async fn raise_quota(operator: &Operator) {
     for name in operator.names().iter().filter(|name| operator.settings(name).quota_bytes > 0) {
         operator.change_settings(name, |settings| settings.quota_bytes = AMPLE_QUOTA_BYTES);
         operator.world.set_quota(name, AMPLE_QUOTA_BYTES);
-        // The storage actor must handle the message before a fault can stall it.
-        sleep(Duration::from_millis(1)).await;
+    }
+    // A member without the setting follows those that the others have published.
+    let is_raised = |name: &String| {
+        let published = operator.world.state(name).and_then(|state| state.member_quotas().ok());
+        let limits = [operator.world.metrics(name).map_or(0, |it| it.quota_bytes.get())];
+        let mut limits = limits.into_iter().chain(published.unwrap_or_default().into_values());
+        limits.all(|bytes| [0, AMPLE_QUOTA_BYTES].contains(&bytes))
+    };
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+    while !operator.names().iter().all(is_raised) && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,18 +1,18 @@
 //! Clients that combine every guard with every effect on a few keys: adds, touches, copies, renames, range deletes and
-//! transactions. Their TTLs are so short that many writes find an overdue key. The reference model checks them all.
+//! transactions. Their TTLs are so short that many writes find an overdue key. They also set quotas on these keys. The
+//! reference model checks them all.
 
-use bytes::Bytes;
 use conure_storage::storage::kv::model::matrix::Target;
 use conuredb::types::{
-    Condition, Expiry, ExtendedTxn, Increment, Key, KeyRange, LeaseId, Lifetime, Modification,
-    Operand, Operation, Outcome, Record, Relation,
+    Condition, ExtendedTxn, Increment, Key, KeyRange, LeaseId, Lifetime, Modification, Operand,
+    Operation, Outcome, QuotaLimits, Record, Relation,
 };
 use futures_util::future::join_all;
 
 use super::Workload;
 use super::routes::IdempotencyKey;
 use crate::client::key_of;
-use crate::features::Choose;
+use crate::features::{Choose, Feature};
 use crate::values;
 
 /// The prefix of the keys. Their values repeat and move between keys, unlike those of the other clients.
@@ -28,6 +28,10 @@ impl Workload {
     async fn run_matrix_client(&self, client: usize) {
         let mut lease = LeaseId::new(7).expect("the ID is not 0");
         while !self.is_stopped() {
+            if self.has(Feature::PrefixQuotas) && self.below(12) == 0 {
+                let (node, operation) = (self.random_node(), self.random_quota());
+                drop(self.send(client, &node, "change of a quota", operation, None).await);
+            }
             let Some(operation) = self.random_write(self.random_target(lease)) else { continue };
             let key = match self.below(3) {
                 0 => None,
@@ -36,11 +40,26 @@ impl Workload {
             };
             let description = format!("{:.160}", format!("{operation:?}"));
             let sent = self.send(client, &self.random_node(), &description, operation, key).await;
-            if let Ok(Some(Outcome::Lease(granted))) = sent {
-                lease = granted.id;
+            match sent {
+                Ok(Some(Outcome::Lease(granted))) => lease = granted.id,
+                Ok(Some(Outcome::QuotaExceeded(_))) => {
+                    self.findings.record_coverage("quota_exceeded")
+                }
+                _ => {}
             }
             self.pause(2).await;
         }
+    }
+
+    /// Returns a change of the quota of all these keys, or of one. Its limits are reached often.
+    fn random_quota(&self) -> Operation {
+        let random = &self.world.random;
+        let prefix =
+            random.pick(&[PREFIX.into(), PREFIX.into(), key(self.below(KEYS)).into_bytes()]);
+        let bytes = random.pick(&[None, Some(1 + random.below(12)), Some(1 + random.below(2_000))]);
+        let keys = random.pick(&[None, Some(2), Some(3)]);
+        let limits = (!random.one_in(6)).then_some(QuotaLimits { bytes, keys });
+        Operation::SetQuota { prefix, limits }
     }
 
     /// Returns `None` for a transaction that would write a key twice.
@@ -91,13 +110,7 @@ impl Workload {
         } else {
             values::FIRST_COUNTER + random.below(5)
         };
-        let absent = Record {
-            create_revision: 0,
-            mod_revision: 1,
-            version: 0,
-            end: Expiry::Never,
-            value: Bytes::new(),
-        };
+        let absent = Record { mod_revision: 1, ..Record::default() };
         Target {
             key: key(slot),
             other: key((slot + 1 + self.below(KEYS - 1)) % KEYS),

@@ -201,6 +201,7 @@ pub(super) fn to_record(item: Item) -> (Key, Record) {
         version: item.version,
         end,
         value: item.value.unwrap_or_default(),
+        ..Record::default()
     };
     (Key::new(item.key).expect("a stored key is valid"), record)
 }

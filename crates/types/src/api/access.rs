@@ -47,6 +47,15 @@ pub struct Token {
     pub user: String,
     /// The expiry time in milliseconds since the Unix epoch, or 0 if the token never expires.
     pub expires_at_ms: u64,
+    /// The label that it was given at its creation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// The creation time in milliseconds since the Unix epoch, unless the token is older than release 0.9 or stands for logins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_at_ms: Option<u64>,
+    /// The time of its last use, which may be up to ten minutes too early. `None` if no use has been recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_used_at_ms: Option<u64>,
 }
 
 /// A permission on a key range that is not a prefix. These are granted through the etcd API and removed by `set_role`.
@@ -143,6 +152,9 @@ pub struct Login {
     pub user: Option<String>,
     /// The token's TTL, such as `12h`. With `0s` it never expires.
     pub ttl: Option<String>,
+    /// A text by which listings tell the token from others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
 }
 
 /// The response of `POST /login`.
@@ -154,6 +166,8 @@ pub struct LoggedIn {
     /// The bearer token, for `Credentials::Token`.
     #[debug(skip)]
     pub token: String,
+    /// The [`Token::id`] of the token.
+    pub token_id: String,
     /// The expiry time in milliseconds since the Unix epoch, or 0 if the token never expires.
     pub expires_at_ms: u64,
 }

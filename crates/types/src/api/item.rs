@@ -4,14 +4,14 @@
 //! `key_base64`, `value` or `value_base64`.
 
 use std::borrow::Cow;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use base64::Engine;
 use base64::engine::{self, general_purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::types::{BadLeaseId, LeaseId, Record, Revision};
+use crate::types::{Authorship, BadLeaseId, LeaseId, Record, Revision};
 
 /// The request header, with the value `true`, by which a client says that it will not continue a page that has `limit` entries.
 pub const LAST_PAGE_HEADER: &str = "x-conure-last-page";
@@ -70,6 +70,12 @@ pub struct Entry<'a> {
     /// The id of the lease that the key is attached to, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
+    /// The time of the change in milliseconds since the Unix epoch, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
+    /// The user who made the change, if there was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
     /// The previous record. JSON `null` if it was requested and the key did not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous: Option<Option<Box<Entry<'a>>>>,
@@ -97,6 +103,12 @@ impl<'a> Entry<'a> {
             lease: record.lease().map(|id| id.to_string()),
             ..Entry::default()
         }
+        .with_authorship(&record.authorship)
+    }
+
+    /// Sets `time_ms` and `user`.
+    pub fn with_authorship(self, authorship: &Authorship) -> Entry<'a> {
+        Entry { time_ms: authorship.time_ms, user: authorship.user.clone(), ..self }
     }
 
     /// Sets `key`, or `key_base64` if the bytes are not UTF-8.
@@ -154,7 +166,7 @@ pub(super) fn decode_bytes(
 }
 
 /// A key with its value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Entry<'static>")]
 pub struct Item {
     /// The key.
@@ -171,6 +183,10 @@ pub struct Item {
     pub expires_at_ms: Option<u64>,
     /// The lease that the key is attached to.
     pub lease: Option<LeaseId>,
+    /// The time of the last write in milliseconds since the Unix epoch. See [`Authorship`] for when it is unknown.
+    pub time_ms: Option<u64>,
+    /// The user who made the last write.
+    pub user: Option<Arc<str>>,
 }
 
 /// An error from decoding an item.
@@ -196,6 +212,8 @@ impl TryFrom<Entry<'_>> for Item {
             version: entry.version.unwrap_or_default(),
             expires_at_ms: entry.expires_at_ms,
             lease: entry.lease.map(|id| id.parse()).transpose()?,
+            time_ms: entry.time_ms,
+            user: entry.user,
         })
     }
 }
@@ -211,6 +229,8 @@ impl Serialize for Item {
             version: Some(self.version),
             expires_at_ms: self.expires_at_ms,
             lease: self.lease.map(|id| id.to_string()),
+            time_ms: self.time_ms,
+            user: self.user.clone(),
             ..Entry::of_key(&self.key)
         };
         entry.serialize(serializer)
@@ -245,7 +265,7 @@ pub struct History {
 }
 
 /// The change that one revision made to a key.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Entry<'static>")]
 pub struct Version {
     /// The revision of the change.
@@ -254,13 +274,18 @@ pub struct Version {
     pub kind: VersionKind,
     /// The value, for a put.
     pub value: Option<Bytes>,
+    /// The time of the change in milliseconds since the Unix epoch. See [`Authorship`] for when it is unknown.
+    pub time_ms: Option<u64>,
+    /// The user who made the change.
+    pub user: Option<Arc<str>>,
 }
 
 /// The kind of change in a [`Version`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VersionKind {
     /// The key was written.
+    #[default]
     Put,
     /// The key was deleted.
     Delete,
@@ -291,6 +316,8 @@ impl TryFrom<Entry<'_>> for Version {
             revision: entry.revision.unwrap_or_default(),
             kind: entry.kind.unwrap_or(VersionKind::Other),
             value: decode_bytes(entry.value, entry.value_base64)?,
+            time_ms: entry.time_ms,
+            user: entry.user,
         })
     }
 }
@@ -299,6 +326,8 @@ impl Serialize for Version {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (value, value_base64) = self.value.as_deref().map(text_or_base64).unwrap_or_default();
         let (kind, revision) = (Some(self.kind), Some(self.revision));
-        Entry { kind, revision, value, value_base64, ..Entry::default() }.serialize(serializer)
+        let (time_ms, user) = (self.time_ms, self.user.clone());
+        Entry { kind, revision, value, value_base64, time_ms, user, ..Entry::default() }
+            .serialize(serializer)
     }
 }

@@ -1,4 +1,4 @@
-//! The number and the size of the keys in a range.
+//! The number and the size of the keys in a range, and the quotas that limit them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -41,6 +41,33 @@ impl PrefixUsage {
     pub fn new(prefix: Bytes, count: u64, bytes: u64) -> PrefixUsage {
         PrefixUsage { prefix, count, bytes }
     }
+}
+
+/// A quota: the limits on the keys with a prefix, and their use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Quota {
+    /// The prefix. An empty one covers all keys.
+    #[serde(flatten, serialize_with = "serialize_prefix", deserialize_with = "deserialize_prefix")]
+    pub prefix: Bytes,
+    /// The length of the keys and their values.
+    pub bytes: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The limit on `bytes`, if there is one.
+    pub max_bytes: Option<u64>,
+    /// The limit on `keys`, if there is one.
+    pub max_keys: Option<u64>,
+}
+
+/// The response of `GET /quotas`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Quotas {
+    /// The quotas of the prefixes that the caller may read, in key order.
+    pub quotas: Vec<Quota>,
+    /// The revision that was measured.
+    pub revision: Revision,
 }
 
 fn serialize_prefix<S: Serializer>(prefix: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,5 +1,7 @@
 //! Stored records and write conditions.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +11,7 @@ use super::LeaseId;
 pub type Revision = u64;
 
 /// A stored value with its revision metadata (the fields of etcd's `KeyValue`).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The revision that created the key.
     pub create_revision: Revision,
@@ -21,6 +23,18 @@ pub struct Record {
     pub end: Expiry,
     /// The stored value.
     pub value: Bytes,
+    /// The time and the user of the last write. It is unknown in the results of a transaction.
+    #[serde(skip)]
+    pub authorship: Authorship,
+}
+
+/// When a version was written, and by whom. Neither is known in an eventually consistent store, or from before release 0.9.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authorship {
+    /// The time in milliseconds since the Unix epoch.
+    pub time_ms: Option<u64>,
+    /// The user. An expiry has none, nor has a write to a store that requires no login.
+    pub user: Option<Arc<str>>,
 }
 
 impl Record {

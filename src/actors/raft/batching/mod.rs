@@ -12,4 +12,5 @@ pub(crate) mod propose;
 mod proposer;
 mod queue;
 mod reply;
+mod timeline;
 pub(crate) mod window;

@@ -32,12 +32,14 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::Proposal;
 use super::proposer::{Proposer, Queued};
 use super::queue;
-use crate::actors::messages::{RequestError, WriteQueue};
+use super::timeline::{Milestone, Timeline};
+use crate::actors::messages::{RequestError, WritePhases, WriteQueue};
 use crate::actors::peer::Spawner;
 use crate::actors::raft::tracker::{ProposalTag, ProposalTracker, TrackedProposal};
 use crate::actors::raft::types::Raft;
 use crate::actors::raft::write::Attempt;
 use crate::storage::log::Log;
+use crate::sync::Mutex;
 use crate::types::Command;
 
 /// The capacity of the command queue. It exceeds the default limit on requests in flight from clients and peers.
@@ -94,6 +96,11 @@ impl RaftHandle {
         let staged = self.sequence.staged_appends.load(Ordering::Acquire);
         let mut flushes = self.sequence.flushes.subscribe();
         async move { drop(flushes.wait_for(|flushed| *flushed >= staged).await) }
+    }
+
+    /// Returns the phases of a write that was proposed at `start`, and ends now.
+    pub(crate) fn phases_since(&self, start: Instant) -> WritePhases {
+        self.sequence.timeline.lock().phases_since(start)
     }
 
     /// Starts tracking a proposal for the current term.
@@ -160,13 +167,16 @@ pub struct BatchSequence {
     staged_appends: AtomicU64,
     /// The number of those appends that have been flushed.
     pub(super) flushes: watch::Sender<u64>,
+    pub(super) timeline: Mutex<Timeline>,
 }
 
 impl BatchSequence {
     /// Starts the turn of an entry with `commands` commands and returns its number.
     pub fn begin(&self, commands: usize) -> u64 {
         self.commands.store(commands, Ordering::Relaxed);
-        self.current.fetch_add(1, Ordering::AcqRel) + 1
+        let turn = self.current.fetch_add(1, Ordering::AcqRel) + 1;
+        self.timeline.lock().begin(turn);
+        turn
     }
 
     /// Returns the turn of the last proposed entry.
@@ -187,6 +197,7 @@ impl BatchSequence {
 
     /// Reports that the entries up to `turn` have been flushed, which ends their turns.
     pub fn flushed(&self, turn: u64) {
+        self.timeline.lock().record(turn, Milestone::Flushed);
         self.flushes.send_modify(|appends| *appends += 1);
         self.end(turn);
     }

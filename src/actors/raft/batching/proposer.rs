@@ -16,6 +16,7 @@ use super::progress::Progress;
 use super::propose::{BatchSequence, ProposalObservers};
 use super::queue;
 use super::reply::Committed;
+use super::timeline::Milestone;
 use super::window::BatchWindow;
 use crate::actors::raft::tracker::{ProposalTag, TrackedProposal};
 use crate::actors::raft::types::{EncodedBatch, Raft, has_one_voter};
@@ -108,6 +109,7 @@ impl Proposer {
                 biased;
                 Some(turn) = replying.next() => {
                     self.progress.note_finished(turn);
+                    self.sequence.timeline.lock().record(turn, Milestone::Applied);
                     if !self.is_paused {
                         continue;
                     }
@@ -220,6 +222,7 @@ impl Proposer {
         let committed = async move {
             // `committed` fails if the entry is refused.
             let is_committed = submitted.is_ok() && committed.await.is_ok();
+            sequence.timeline.lock().record(turn, Milestone::Committed);
             sequence.end(turn);
             Committed {
                 submitted,

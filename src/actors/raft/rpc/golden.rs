@@ -176,6 +176,8 @@ fn requests() -> Vec<(&'static str, Request)> {
 }
 
 fn responses() -> Vec<(&'static str, Response)> {
+    let [admission, sync, followers, apply] = [1, 2, 3, 4].map(Duration::from_secs);
+    let phases = WritePhases { admission, sync, followers, apply };
     let members = types::members(&StoredMembership::new(None, membership()));
     let last = Some(LogId { term: 3, index: 300 });
     let vote_changed =
@@ -227,6 +229,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         HistoryNeeded,
         Forked,
         Intent("{}".into()),
+        WrittenSlowly { outcome: Outcome::Deleted { count: 1, revision: 7 }, phases: Box::new(phases) },
     }
 }
 

@@ -180,6 +180,10 @@ async fn send(
         || Instant::now() >= deadline && context.peers.link(leader, node, lane).version().is_some();
     match unless_replaced(context, raft, leader, may_abandon, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
+        Ok(Response::WrittenSlowly { outcome, phases }) => {
+            phases.report();
+            Attempt::Done(outcome)
+        }
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
         Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {
             Attempt::Unknown { reason }

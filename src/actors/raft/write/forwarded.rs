@@ -4,13 +4,13 @@ use tokio::time::Instant;
 
 use super::{Attempt, propose};
 use crate::actors::messages::{
-    ClientId, ConnectionId, NoPermit, RequestError, Ticket, Write, request_id_for_log,
+    ClientId, ConnectionId, NoPermit, RequestError, Ticket, Write, WritePhases, request_id_for_log,
 };
 use crate::actors::raft::context::Context;
 use crate::actors::raft::rpc::Response;
 use crate::actors::raft::tracker::ProposalTag;
 use crate::knobs;
-use crate::types::Operation;
+use crate::types::{Operation, since};
 
 /// The identifiers that a follower sends with a forwarded write.
 pub(crate) struct Source {
@@ -60,7 +60,8 @@ async fn propose_forwarded(
     };
     // The queue of a node that does not lead may be full of writes that wait for the sender.
     leading_raft()?;
-    let deadline = Instant::now() + write.timeout;
+    let arrived = Instant::now();
+    let deadline = arrived + write.timeout;
     let user = if let Operation::Judged(authorized) = &write.operation {
         Some(authorized.caller.user.as_str())
     } else {
@@ -82,7 +83,15 @@ async fn propose_forwarded(
         waiting_for: "its turn among the writes at the leader".into(),
     })?;
     let raft = leading_raft()?;
-    match propose(context, &raft, write, tag, deadline).await {
+    let admission = arrived.elapsed();
+    let (attempt, phases) =
+        WritePhases::collect(propose(context, &raft, write, tag, deadline)).await;
+    let is_slow = phases.is_some() || admission >= WritePhases::MIN_TIME;
+    match attempt {
+        Attempt::Done(outcome) if is_slow && context.level() >= since::WRITE_PHASES => {
+            let phases = Box::new(WritePhases { admission, ..phases.unwrap_or_default() });
+            Ok(Response::WrittenSlowly { outcome, phases })
+        }
         Attempt::Done(outcome) => Ok(Response::Written(outcome)),
         Attempt::NotTaken { reason } => Err(RequestError::NoLeader { reason }),
         Attempt::Unknown { reason } => Err(RequestError::OutcomeUnknown { reason }),

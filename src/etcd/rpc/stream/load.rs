@@ -60,12 +60,12 @@ pub(super) fn counted<Q: Message + 'static, A: StreamResponse>(
     let (request_load, mut is_first) = (load.clone(), true);
     let requests = requests.inspect_ok(move |request| {
         // The first message is the call itself, which has been counted.
-        if !std::mem::take(&mut is_first) && request_load.is_sampled() {
+        if !std::mem::take(&mut is_first) && request_load.is_counted() {
             request_load.add_request(request.encoded_len());
         }
     });
     let responses = serve(requests.boxed()).inspect_ok(move |response| {
-        if load.is_sampled() {
+        if load.is_counted() {
             load.add_response(response.encoded_len(), response.key());
         }
     });

@@ -15,7 +15,10 @@ pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
     let user = object(
         fields! { name: text(), roles: list(text()), has_password: flag(), rate?: number() },
     );
-    let token = object(fields! { id: text(), user: text(), expires_at_ms: number() });
+    let token = object(fields! {
+        id: text(), user: text(), expires_at_ms: number(),
+        label?: text(), created_at_ms?: number(), last_used_at_ms?: number(),
+    });
     let roles = json!({ "type": "object", "additionalProperties": reference("Role") });
     let range = object(fields! {
         role: text(), start?: text(), start_base64?: base64(), end?: text(), end_base64?: base64(),
@@ -39,7 +42,7 @@ pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
         change("remove_token", fields! { id: text() }),
     ];
     add("AccessChange", json!({ "oneOf": changes }));
-    add("Login", object(fields! { user?: text(), ttl?: duration() }));
+    add("Login", object(fields! { user?: text(), ttl?: duration(), label?: text() }));
     add(
         "LoggedIn",
         object(fields! { user: text(), token: text(), token_id: text(), expires_at_ms: number() }),

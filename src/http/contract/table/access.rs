@@ -11,7 +11,7 @@ use crate::http::error::Code;
 
 /// The errors of a change of users, roles or tokens. They include `Forbidden`, because the required permission depends
 /// on the body, and the errors of a write that fails or has an unknown outcome.
-const CHANGE_ERRORS: &[Code] = &[
+pub(super) const CHANGE_ERRORS: &[Code] = &[
     Code::Forbidden,
     Code::NotLeader,
     Code::Refused,
@@ -32,7 +32,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
             verb: Verb::Post,
             tag: "access",
             body: Some(Body {
-                description: "Optional: the user and the TTL of the token. Parsed as JSON regardless of the media type.",
+                description: "Optional: the user, the TTL and the label of the token. Parsed as JSON regardless of the media type.",
                 is_required: false,
                 content: &[(JSON, "Login")],
             }),
@@ -92,7 +92,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
                 tag: "access",
                 ..get_operation(
                     Endpoint::Plain(RequiredPermission::Admin, |_, _, state| {
-                        Box::pin(ready(Ok(users::list(state))))
+                        Box::pin(ready(users::list(state)))
                     }),
                     "access",
                     "List users, roles and tokens",
@@ -100,7 +100,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
                         "The users, roles and tokens as applied on this node.",
                         &[content(JSON, "Access")],
                     )],
-                    &[COMMON_ERRORS],
+                    &[COMMON_ERRORS, &[Code::StorageFailed]],
                 )
             },
             Operation {

@@ -1,7 +1,7 @@
 //! The routes for keys, ranges, transactions and watches.
 
 use super::{
-    BODY_ERRORS, BYTES, COMMON_ERRORS, JSON, LEASE_ERRORS, OK, READ_ERRORS, WRITE_ERRORS, content,
+    BODY_ERRORS, BYTES, COMMON_ERRORS, JSON, OK, PUT_ERRORS, READ_ERRORS, WRITE_ERRORS, content,
     json_body,
 };
 use crate::http::contract::parameters::{
@@ -101,7 +101,7 @@ const fn read(
             COMMON_ERRORS,
             KEY_ERRORS,
             REVISION_ERRORS,
-            &[Code::KeyNotFound, Code::ConditionFailed],
+            &[Code::KeyNotFound, Code::ConditionFailed, Code::Refused],
             READ_ERRORS,
         ],
     }
@@ -123,7 +123,7 @@ const fn put(id: &'static str, parameters: &'static [&'static [Parameter]]) -> O
             KEY_ERRORS,
             BODY_ERRORS,
             &[Code::ConditionFailed],
-            LEASE_ERRORS,
+            PUT_ERRORS,
             WRITE_ERRORS,
         ],
     }
@@ -141,7 +141,7 @@ const fn modify(id: &'static str, parameters: &'static [&'static [Parameter]]) -
             KEY_ERRORS,
             ADD_ERRORS,
             &[Code::MethodNotAllowed, Code::BadBody, Code::KeyNotFound, Code::ConditionFailed],
-            &[Code::KeyHasLease, Code::LeaseLimit],
+            &[Code::KeyHasLease, Code::LeaseLimit, Code::QuotaExceeded],
             WRITE_ERRORS,
         ],
         ..put(id, parameters)
@@ -211,7 +211,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
                 BODY_ERRORS,
                 &[Code::TooManyOps],
                 ADD_ERRORS,
-                LEASE_ERRORS,
+                PUT_ERRORS,
                 WRITE_ERRORS,
             ],
         }],

@@ -62,7 +62,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
             tag: "upkeep",
             parameters: &[p::PAST_KEYS],
             ..get_operation(
-                Endpoint::Plain(RequiredPermission::Backup, |params, request, state| {
+                Endpoint::Plain(RequiredPermission::Keys, |params, request, state| {
                     Box::pin(archive::keys(params, request, state))
                 }),
                 "pastKeys",

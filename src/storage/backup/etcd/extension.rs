@@ -9,9 +9,11 @@ use super::{COMMIT_BYTES, Importer, corrupt};
 use crate::codec;
 use crate::storage::backup::restore::RestoreError;
 use crate::storage::bolt::read::{BoltError, BoltFile};
-use crate::storage::bolt::{DEADLINES_BUCKET, EXTENSION_BUCKET, EXTENSION_KEY, Extension};
+use crate::storage::bolt::{
+    DEADLINES_BUCKET, EXTENSION_BUCKET, EXTENSION_KEY, Extension, QUOTAS_KEY,
+};
 use crate::storage::kv::layout::{self, Due, EncodedRecord};
-use crate::storage::kv::{DEADLINES, KV};
+use crate::storage::kv::{DEADLINES, KV, store_quota};
 use crate::types::Expiry;
 
 /// Returns the extension, if ConureDB wrote the file and no etcd has run on it since.
@@ -26,12 +28,26 @@ pub(super) fn read<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<Option<Exte
     let decoded = codec::decode(entries.file().read(entry.value)?)
         .ok()
         .filter(|_| entry.key == EXTENSION_KEY.as_bytes());
-    decoded
-        .map(Some)
-        .ok_or(corrupt(entry.value, "the users cannot be decoded, or are from a newer release"))
+    let mut extension: Extension = decoded
+        .ok_or(corrupt(entry.value, "the users cannot be decoded, or are from a newer release"))?;
+    if let Some(entry) = entries.next()?.filter(|it| it.key == QUOTAS_KEY.as_bytes()) {
+        let quotas = codec::decode(entries.file().read(entry.value)?);
+        extension.quotas =
+            quotas.map_err(|_| corrupt(entry.value, "the quotas cannot be decoded"))?;
+    }
+    Ok(Some(extension))
 }
 
 impl<F: Read + Seek> Importer<F> {
+    pub(super) fn import_quotas(&mut self, extension: &Extension) -> Result<(), RestoreError> {
+        let mut txn = self.staging.store.begin();
+        for (prefix, limits) in &extension.quotas {
+            store_quota(&mut txn, prefix, Some(*limits))?;
+        }
+        txn.commit()?;
+        Ok(())
+    }
+
     /// Gives the imported records their deadlines.
     pub(super) fn import_deadlines(&mut self) -> Result<(), RestoreError> {
         let Some(mut entries) = self.file.bucket(DEADLINES_BUCKET.as_bytes())? else {

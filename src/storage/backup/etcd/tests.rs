@@ -172,6 +172,7 @@ fn only_long_keys_that_are_live_are_refused() {
 #[test]
 fn bump_counts_from_the_saved_revision_unless_etcd_has_run_on_the_file() {
     let own = bolt::Extension {
+        quotas: Vec::new(),
         revision: 500,
         clock_ms: 0,
         clock_ahead_ms: 0,

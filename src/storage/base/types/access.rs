@@ -48,6 +48,8 @@ pub(crate) struct AccessRules {
     pub evicts_stored_tokens: bool,
     /// Whether a revocation also purges the expired entries of other kinds.
     pub revocation_purges_tokens: bool,
+    /// Whether a user other than an admin may hold only a share of the extended tokens.
+    pub shares_extended_tokens: bool,
 }
 
 impl AccessRules {
@@ -57,6 +59,7 @@ impl AccessRules {
         max_prefixes: MAX_PREFIXES,
         evicts_stored_tokens: false,
         revocation_purges_tokens: false,
+        shares_extended_tokens: true,
     };
 }
 
@@ -109,6 +112,14 @@ impl Token {
     }
 }
 
+/// What a listing shows of a stored token. The times are by the wall clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenDetails {
+    pub label: Option<String>,
+    pub created_at_ms: Option<u64>,
+    pub last_used_at_ms: Option<u64>,
+}
+
 /// The access control state of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
@@ -158,6 +169,13 @@ pub enum AccessChange {
     },
     /// Extends those of these tokens that have not been revoked. Proposed by the node at which they were used.
     ExtendTokens(Vec<TokenExtension>),
+    /// Like `AddToken`, and records a label for the token.
+    AddLabeledToken {
+        hash: TokenHash,
+        user: String,
+        ttl_ms: u64,
+        label: String,
+    },
 }
 
 /// The reason why a change was refused.
@@ -337,7 +355,8 @@ impl Access {
                 self.ranges.remove(name);
             }
             AccessChange::RemoveRole { name } => self.remove_role(name)?,
-            AccessChange::AddToken { hash, user, ttl_ms } => {
+            AccessChange::AddToken { hash, user, ttl_ms }
+            | AccessChange::AddLabeledToken { hash, user, ttl_ms, .. } => {
                 if !self.users.contains_key(user) {
                     return Err(AccessRefusal::NoUser(user.clone()));
                 }
@@ -350,7 +369,7 @@ impl Access {
             }
             AccessChange::RemoveToken { hash } => self.remove_token(hash)?,
             AccessChange::Account(change) => self.change_account(change, rules)?,
-            AccessChange::ExtendTokens(extensions) => self.extend_tokens(extensions, now_ms),
+            AccessChange::ExtendTokens(extensions) => self.extend_tokens(extensions, now_ms, rules),
             AccessChange::SetRate { name, rate } => {
                 let user = self.users.get_mut(name);
                 user.ok_or_else(|| AccessRefusal::NoUser(name.clone()))?.rate = *rate;

@@ -41,6 +41,16 @@ impl fmt::Display for Command {
             Operation::SetMemberAttribute { node_id, attribute } => {
                 write!(f, "set {attribute:?} of member {node_id:016x}")
             }
+            Operation::SetMemberQuota { node_id, bytes } => {
+                write!(f, "set the quota of member {node_id:016x} to {bytes} bytes")
+            }
+            Operation::SetQuota { prefix, limits } => {
+                let verb = if limits.is_some() { "set" } else { "remove" };
+                write!(f, "{verb} the quota of {}", prefix.escape_ascii())
+            }
+            Operation::RecordTokenUse { hashes } => {
+                write!(f, "record the use of {} tokens", hashes.len())
+            }
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),

@@ -66,4 +66,9 @@ pub enum LeaseLimit {
     /// [`MAX_LEASE_KEYS`], of this lease.
     #[display("lease {_0} would exceed the limit of {MAX_LEASE_KEYS} keys; grant another lease")]
     Keys(LeaseId),
+    /// The share of `MAX_LEASES` that one user may hold.
+    #[display(
+        "this user holds most of the cluster's leases, and the rest is kept for others; revoke some, or wait for them to expire"
+    )]
+    Share,
 }

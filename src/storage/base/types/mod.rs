@@ -19,8 +19,10 @@ mod operation;
 mod outcome;
 pub(crate) mod plan;
 mod properties;
+mod quota;
 mod request_id;
 mod retention;
+mod share;
 pub mod since;
 mod txn;
 
@@ -42,8 +44,10 @@ pub use self::nested::*;
 pub use self::operation::{Command, EXPIRE_BATCH_KEYS, MAX_TTL_MS, Operation};
 pub use self::outcome::Outcome;
 pub use self::plan::Plan;
+pub use self::quota::*;
 pub use self::request_id::{MAX_CLIENT_BYTES, RequestId};
 pub use self::retention::{HistoryBounds, Retention};
+pub use self::share::is_within_share;
 pub use self::txn::*;
 
 /// The maximum length of a node name, in bytes. The name is repeated in every log line and metric label.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessChange, Alarm, AuthorizedOperation, Condition, ExtendedTxn, HistoryBounds, Key, KeyRange,
-    LeaseId, Level, Lifetime, MemberAttribute, Modification, NodeId, RequestId, Retention,
-    Revision, Txn, TxnPart, shared,
+    LeaseId, Level, Lifetime, MemberAttribute, Modification, NodeId, QuotaLimits, RequestId,
+    Retention, Revision, TokenHash, Txn, TxnPart, shared,
 };
 use crate::eventual::step::Step;
 
@@ -173,6 +173,20 @@ pub enum Operation {
     /// Records that the backup has later writes than this store had at a wall-clock time, so the store has gone back before then.
     RecordFork {
         unix_ms: u64,
+    },
+    /// Sets the quota of a prefix, or removes it.
+    SetQuota {
+        prefix: Bytes,
+        limits: Option<QuotaLimits>,
+    },
+    /// Records the limit that a member's settings put on the size of the store; 0 is none. Proposed by that member.
+    SetMemberQuota {
+        node_id: NodeId,
+        bytes: u64,
+    },
+    /// Records that these stored tokens have just been used. Proposed by the node at which they were.
+    RecordTokenUse {
+        hashes: Vec<TokenHash>,
     },
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessRefusal, Lease, LeaseId, LeaseLimit, Modified, ModifyRefusal, NotOwner, PartRefusal,
-    Renewal, Revision, TxnPath, TxnResult,
+    QuotaExceeded, QuotaRefusal, Renewal, Revision, TxnPath, TxnResult,
 };
 use crate::eventual::Stamp;
 use crate::eventual::step::StepResult;
@@ -70,6 +70,10 @@ pub enum Outcome {
     Modified(Box<Modified>),
     /// Nothing was written: a modification is impossible. In a transaction, `index` is that of the first add that failed.
     NotModified { cause: ModifyRefusal, index: usize, revision: Revision },
+    /// Nothing was written: a prefix would have grown beyond its quota.
+    QuotaExceeded(Box<QuotaExceeded>),
+    /// The change of a quota was refused.
+    QuotaRefused(QuotaRefusal),
 }
 
 impl Outcome {

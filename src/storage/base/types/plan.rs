@@ -125,6 +125,9 @@ impl Operation {
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
             | Operation::RecordFork { .. }
+            | Operation::SetQuota { .. }
+            | Operation::SetMemberQuota { .. }
+            | Operation::RecordTokenUse { .. }
             | Operation::ClockStep { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

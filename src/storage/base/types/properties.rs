@@ -32,6 +32,8 @@ impl Operation {
         if let Operation::LeaseKeepAliveBatch { ids } = self.unwrapped() {
             // An encoded id takes at most 9 bytes.
             9 * ids.len()
+        } else if let Operation::RecordTokenUse { hashes } = self {
+            size_of_val(&hashes[..])
         } else if let Operation::Replica(step) = self {
             step.payload_bytes()
         } else {
@@ -103,6 +105,7 @@ impl Operation {
             Operation::Access(_) => ("change_access", OtherRequest),
             Operation::Compact { .. } => ("compact", OtherRequest),
             Operation::SetAlarm { .. } => ("set_alarm", OtherRequest),
+            Operation::SetQuota { .. } => ("set_quota", OtherRequest),
             Operation::Judged(it) => (it.operation.action(), OtherRequest),
             Operation::Expire => ("expire", Internal),
             Operation::ExpireWithGrace { .. } => ("expire", Internal),
@@ -117,6 +120,8 @@ impl Operation {
             Operation::ClockBound { .. } => ("set_clock_offset", Internal),
             Operation::EtcdUrl { .. } => ("update_member", Internal),
             Operation::SetMemberAttribute { .. } => ("update_member", Internal),
+            Operation::SetMemberQuota { .. } => ("update_member", Internal),
+            Operation::RecordTokenUse { .. } => ("record_token_use", Internal),
             Operation::RetireName { .. } => ("retire_name", Internal),
             Operation::Replica(_) => ("replicate", Internal),
             Operation::Raise { .. } => ("raise_level", Internal),

@@ -41,6 +41,11 @@ impl RequestId {
         Some(self.client.rsplit_once(' ')?.1)
     }
 
+    /// Returns the user of a stored client name, if [`RequestId::of_user`] was applied.
+    pub(crate) fn user_of(client: &str) -> Option<&str> {
+        Some(client.rsplit_once(' ')?.0)
+    }
+
     pub(crate) fn is_opaque(&self) -> bool {
         self.sequence == 0 && self.client.ends_with(OPAQUE_SUFFIX)
     }

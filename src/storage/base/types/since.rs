@@ -23,3 +23,12 @@ pub const FOUNDING_INTENT: Level = 14;
 
 /// `Operation::RecordFork`.
 pub const RECORDED_FORKS: Level = 14;
+
+/// `Operation::SetQuota` and `Operation::SetMemberQuota`.
+pub const QUOTAS: Level = 14;
+
+/// `AccessChange::AddLabeledToken` and `Operation::RecordTokenUse`.
+pub const TOKEN_DETAILS: Level = 14;
+
+/// `Response::WrittenSlowly`.
+pub const WRITE_PHASES: Level = 14;

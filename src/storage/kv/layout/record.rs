@@ -7,10 +7,11 @@ use crate::eventual::Stamp;
 use crate::storage::StoredValue;
 use crate::storage::compression::EncodedValue;
 use crate::storage::record_head::{
-    self, FLAG_COMPRESSED, FLAG_DELETED, FLAG_EXPIRES, FLAG_LEASE, FLAG_ORDINAL, FLAG_REISSUED,
-    FLAG_STAMP, FLAG_WIDE, NARROW_BYTES, PLAIN_LEN_BYTES, WIDE_BYTES, head_len,
+    self, AUTHORSHIP_BYTES, FLAG_AUTHORSHIP, FLAG_COMPRESSED, FLAG_DELETED, FLAG_EXPIRES,
+    FLAG_LEASE, FLAG_ORDINAL, FLAG_REISSUED, FLAG_STAMP, FLAG_WIDE, NARROW_BYTES, PLAIN_LEN_BYTES,
+    TIME_BYTES, USER_ID_BYTES, WIDE_BYTES, has_authorship, head_len,
 };
-use crate::types::{Expiry, Record, Revision};
+use crate::types::{Authorship, Expiry, Record, Revision};
 
 /// The length of a record head that is not wide and has no optional fields.
 pub const RECORD_HEAD_BYTES: usize = 1 + NARROW_BYTES;
@@ -23,19 +24,27 @@ pub struct StoredRecord {
     /// The position, within its revision, of the change that wrote this record.
     pub ordinal: u32,
     pub is_deleted: bool,
+    /// The source of [`Record::authorship`], which decoding leaves unknown.
+    pub authorship: Option<StoredAuthorship>,
+}
+
+/// The time and the user of a version, as they are stored (`kv::authorship`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoredAuthorship {
+    pub time_ms: u64,
+    /// 0 if the version has no user.
+    pub user_id: u32,
 }
 
 impl StoredRecord {
     /// Creates the tombstone of a deleted key.
-    pub fn tombstone(revision: Revision, ordinal: u32) -> StoredRecord {
-        let record = Record {
-            create_revision: 0,
-            mod_revision: revision,
-            version: 0,
-            end: Expiry::Never,
-            value: Bytes::new(),
-        };
-        StoredRecord { record, ordinal, is_deleted: true }
+    pub fn tombstone(
+        revision: Revision,
+        ordinal: u32,
+        authorship: Option<StoredAuthorship>,
+    ) -> StoredRecord {
+        let record = Record { mod_revision: revision, ..Record::default() };
+        StoredRecord { record, ordinal, is_deleted: true, authorship }
     }
 
     /// Returns the record, unless this is a tombstone.
@@ -46,7 +55,7 @@ impl StoredRecord {
 
 impl From<Record> for StoredRecord {
     fn from(record: Record) -> StoredRecord {
-        StoredRecord { record, ordinal: 0, is_deleted: false }
+        StoredRecord { record, ordinal: 0, is_deleted: false, authorship: None }
     }
 }
 
@@ -96,21 +105,25 @@ pub(crate) fn append_head(
     }
 }
 
-/// The maximum length of a record head, excluding the stamp and the plain length.
+/// The maximum length of a record head, excluding the authorship, the stamp and the plain length.
 pub const MAX_RECORD_HEAD_BYTES: usize = 1 + WIDE_BYTES + 8 + 4;
 
+/// The same with the authorship.
+const HEAD_BUFFER_BYTES: usize = MAX_RECORD_HEAD_BYTES + AUTHORSHIP_BYTES;
+
 /// Encodes the head of an uncompressed record without the stamp. Returns the buffer and the length used.
-pub fn encode_record_head(stored: &StoredRecord) -> ([u8; MAX_RECORD_HEAD_BYTES], usize) {
-    let StoredRecord { record, ordinal, is_deleted } = stored;
+pub fn encode_record_head(stored: &StoredRecord) -> ([u8; HEAD_BUFFER_BYTES], usize) {
+    let StoredRecord { record, ordinal, is_deleted, authorship } = stored;
     let flag = |flag, is_set| if is_set { flag } else { 0 };
     let narrow = narrow_fields(record);
-    let mut head = [0; MAX_RECORD_HEAD_BYTES];
+    let mut head = [0; HEAD_BUFFER_BYTES];
     let mut out = &mut head[..];
     out.put_u8(
         flag(FLAG_EXPIRES, matches!(record.end, Expiry::At { .. }))
             | flag(FLAG_LEASE, matches!(record.end, Expiry::WithLease(_)))
             | flag(FLAG_DELETED, *is_deleted)
             | flag(FLAG_ORDINAL, *ordinal != 0)
+            | flag(FLAG_AUTHORSHIP, authorship.is_some())
             | flag(FLAG_WIDE, narrow.is_none()),
     );
     match narrow {
@@ -133,12 +146,17 @@ pub fn encode_record_head(stored: &StoredRecord) -> ([u8; MAX_RECORD_HEAD_BYTES]
     if *ordinal != 0 {
         out.put_u32_le(*ordinal);
     }
-    let len = MAX_RECORD_HEAD_BYTES - out.len();
+    if let Some(StoredAuthorship { time_ms, user_id }) = *authorship {
+        out.put_slice(&time_ms.to_le_bytes()[..TIME_BYTES]);
+        out.put_slice(&user_id.to_le_bytes()[..USER_ID_BYTES]);
+    }
+    let len = HEAD_BUFFER_BYTES - out.len();
     (head, len)
 }
 
 /// Appends a stamp to the record head at the start of `head`.
 pub fn add_stamp(head: &mut Vec<u8>, stamp: &Stamp) {
+    assert!(!has_authorship(head[0]), "a stamped record has no authorship");
     head[0] |= FLAG_STAMP | if stamp.told.is_some() { FLAG_REISSUED } else { 0 };
     put_stamp(head, stamp);
 }
@@ -188,7 +206,7 @@ pub fn decode_stamped_head(
     }
     let flags = bytes.get_u8();
     let has = |flag| flags & flag != 0;
-    if has(FLAG_REISSUED) && !has(FLAG_STAMP) || has(FLAG_COMPRESSED) && has(FLAG_DELETED) {
+    if has(FLAG_COMPRESSED) && has(FLAG_DELETED) {
         return Err(BadBytes("a record has invalid flags"));
     }
     if 1 + bytes.remaining() < head_len(flags) {
@@ -209,10 +227,21 @@ pub fn decode_stamped_head(
     };
     let ordinal = if has(FLAG_ORDINAL) { bytes.get_u32_le() } else { 0 };
     let stamp = has(FLAG_STAMP).then(|| take_stamp(bytes, has(FLAG_REISSUED)));
+    let authorship = has_authorship(flags).then(|| StoredAuthorship {
+        time_ms: u64::from(bytes.get_u32_le()) | u64::from(bytes.get_u16_le()) << 32,
+        user_id: u32::from(bytes.get_u16_le()) | u32::from(bytes.get_u8()) << 16,
+    });
     if has(FLAG_COMPRESSED) {
         bytes.advance(PLAIN_LEN_BYTES);
     }
     let value = Bytes::new();
-    let record = Record { create_revision, mod_revision, version, end: expiry, value };
-    Ok((StoredRecord { record, ordinal, is_deleted: has(FLAG_DELETED) }, stamp))
+    let record = Record {
+        create_revision,
+        mod_revision,
+        version,
+        end: expiry,
+        value,
+        authorship: Authorship::default(),
+    };
+    Ok((StoredRecord { record, ordinal, is_deleted: has(FLAG_DELETED), authorship }, stamp))
 }

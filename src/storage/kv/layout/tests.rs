@@ -17,6 +17,13 @@ pub(crate) fn expiries() -> impl Strategy<Value = Expiry> {
     ]
 }
 
+pub(crate) fn authorships() -> impl Strategy<Value = Option<StoredAuthorship>> {
+    let fields = (0..1_u64 << 48, 0..1_u32 << 24);
+    proptest::option::of(
+        fields.prop_map(|(time_ms, user_id)| StoredAuthorship { time_ms, user_id }),
+    )
+}
+
 proptest! {
     #[test]
     fn records_round_trip(
@@ -26,7 +33,7 @@ proptest! {
                 (create.into(), u64::from(create) + u64::from(since), version.into())
             }),
         ],
-        end in expiries(),
+        (end, authorship) in (expiries(), authorships()),
         (ordinal, is_deleted) in any::<(u32, bool)>(),
         value in proptest::collection::vec(any::<u8>(), 0..64),
     ) {
@@ -36,9 +43,14 @@ proptest! {
             version: revisions.2,
             end,
             value: value.into(),
+            ..Record::default()
         };
         let value = record.value.clone();
-        let stored = StoredRecord { record, ordinal, is_deleted };
+        let stored = StoredRecord { record, ordinal, is_deleted, authorship };
+        let (head, len) = encode_record_head(&stored);
+        prop_assert_eq!(len, crate::storage::record_head::head_len(head[0]));
+        prop_assert_eq!(decode_record_head(&mut &head[..len]).map(|it| it.authorship), Ok(authorship));
+        let stored = StoredRecord { authorship: None, ..stored };
         let (head, len) = encode_record_head(&stored);
         let head = Bytes::copy_from_slice(&head[..len]);
         let inline = StoredValue { head: [&head, &value].map(|b| &b[..]).concat().into(), body: Bytes::new() };
@@ -64,8 +76,7 @@ proptest! {
             create_revision: create,
             mod_revision: create + since,
             version,
-            end: Expiry::Never,
-            value: Bytes::new(),
+            ..Record::default()
         };
         let fits = create >> 48 == 0 && since >> 32 == 0 && version >> 16 == 0;
         let (head, len) = encode_record_head(&record.clone().into());

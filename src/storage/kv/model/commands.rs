@@ -136,6 +136,10 @@ impl Generator<'_> {
     fn maintenance(&mut self, revision: Revision) -> Operation {
         let (name, access) = (self.user.to_owned(), |change| Operation::Access(Box::new(change)));
         match self.below(12) {
+            0 if self.model.level >= 14 && self.below(3) == 0 => {
+                Operation::ClockAhead { ms: self.below(100) as i64 - 50 }
+            }
+            0 | 1 if self.model.level >= 14 => self.quota(),
             0 | 1 => Operation::Raise { level: self.max_level.min(self.model.level + 1) },
             2 => Operation::Compact { revision },
             3 if self.model.level >= 14 && self.below(4) == 0 => {
@@ -166,6 +170,19 @@ impl Generator<'_> {
                 password: None,
             }),
         }
+    }
+
+    /// Generates a change of the quota of one key or of all, with limits close to the current use.
+    fn quota(&mut self) -> Operation {
+        let prefix = if self.below(3) == 0 { self.key().as_bytes().to_vec() } else { Vec::new() };
+        let records = self.model.current().iter().filter(|(key, _)| key.starts_with(&prefix));
+        let sizes = Vec::from_iter(records.map(|(key, it)| (key.len() + it.value.len()) as u64));
+        let bytes =
+            (sizes.iter().sum::<u64>() + self.pick([1, 3, 5, 300, 3_000])).saturating_sub(3);
+        let keys = (sizes.len() as u64 + self.below(4)).saturating_sub(1);
+        let [bytes, keys] = [bytes, keys].map(|limit| (self.below(3) > 0).then_some(limit));
+        let limits = (self.below(4) > 0).then_some(QuotaLimits { bytes, keys });
+        Operation::SetQuota { prefix: prefix.into(), limits }
     }
 
     /// Generates a flat transaction, in any of the encodings that can express it.
@@ -219,13 +236,6 @@ impl Generator<'_> {
         let key = candidates
             .find(|key| KeyState::of(key, self.user, model) == state)
             .unwrap_or(fallback.clone());
-        let absent = Record {
-            create_revision: 0,
-            mod_revision: 0,
-            version: 0,
-            end: Expiry::Never,
-            value: Bytes::new(),
-        };
         let compared = if self.below(4) == 0 { &fallback } else { &key };
         let start = key.as_bytes()[0].saturating_sub(self.below(3) as u8);
         let end = (self.below(12) > 0)
@@ -235,7 +245,7 @@ impl Generator<'_> {
             self.pick([(None, None), (Some(0), None), (None, Some(4))]);
         increment.ttl_ms = self.pick([None, Some(10)]);
         Target {
-            expected: model.get(compared).cloned().unwrap_or(absent),
+            expected: model.get(compared).cloned().unwrap_or_default(),
             key,
             other: self.key(),
             range: KeyRange { start: vec![start].into(), end },

@@ -14,7 +14,10 @@ pub(super) fn first_level(operation: &Operation) -> Level {
         {
             13
         }
-        Operation::RecordFork { .. } => 14,
+        Operation::RecordFork { .. }
+        | Operation::SetQuota { .. }
+        | Operation::SetMemberQuota { .. }
+        | Operation::RecordTokenUse { .. } => 14,
         Operation::DecideRecovery { .. } => 13,
         Operation::ClockBound { .. } => 12,
         Operation::PutKeepingExpiry { .. }
@@ -50,6 +53,7 @@ pub(super) fn first_level(operation: &Operation) -> Level {
 fn first_level_of_change(change: &AccessChange) -> Level {
     match change {
         AccessChange::AddToken { hash, .. } if TokenKind::from_key(hash) != TokenKind::Stored => 8,
+        AccessChange::AddLabeledToken { .. } => 14,
         AccessChange::ExtendTokens(_) => 11,
         AccessChange::SetUser { name, .. }
         | AccessChange::SetRole { name, .. }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Model;
+use super::{Model, without_authorship};
 use crate::storage::kv::outcome::MAX_SESSION_READ_BYTES;
 use crate::storage::kv::{ChangeId, ChangeKind};
 use crate::types::*;
@@ -221,7 +221,7 @@ impl Model {
             keys.reverse();
         }
         let item = |key: &Key| {
-            let record = self.records[key.as_bytes()].clone();
+            let record = without_authorship(self.records[key.as_bytes()].clone());
             (key.clone(), if keys_only { Record { value: Bytes::new(), ..record } } else { record })
         };
         TxnResult::Found {

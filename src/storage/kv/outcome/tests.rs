@@ -2,7 +2,7 @@
 
 use super::super::layout::tests::expiries;
 use super::*;
-use crate::types::{Expiry, LeaseId};
+use crate::types::LeaseId;
 use proptest::prelude::*;
 
 fn results() -> impl Strategy<Value = TxnResult> {
@@ -12,7 +12,10 @@ fn results() -> impl Strategy<Value = TxnResult> {
         |(key, create_revision, mod_revision, end, value)| {
             let version = create_revision ^ 1;
             let key = Key::new(key).unwrap();
-            (key, Record { create_revision, mod_revision, version, end, value })
+            (
+                key,
+                Record { create_revision, mod_revision, version, end, value, ..Record::default() },
+            )
         },
     );
     prop_oneof![
@@ -101,8 +104,8 @@ fn large_outcome_is_stored_without_its_reads() {
         create_revision: 1,
         mod_revision: 1,
         version: 1,
-        end: Expiry::Never,
         value: vec![0; MAX_SESSION_READ_BYTES].into(),
+        ..Record::default()
     };
     let found = TxnResult::Found { items: vec![(Key::new("k").unwrap(), record)], has_more: false };
     let results = vec![TxnResult::Deleted { count: 7 }, found];

@@ -33,7 +33,7 @@ fn random_logs_reach_every_kind_of_outcome() {
         }
     }
     let kinds = "Added PartlyDeleted ConditionFailed Superseded KeyReused Outdated NoLease NotOwner Denied NoKey Leased \
-                 TargetExists NotAnInteger Overflow OutOfBounds Trimmed Future TooLarge";
+                 TargetExists NotAnInteger Overflow OutOfBounds Trimmed Future TooLarge QuotaExceeded QuotaRefused";
     for kind in kinds.split(' ') {
         assert!(outcomes.contains(kind), "{kind} never occurred");
     }

@@ -137,6 +137,8 @@ mod built {
             PlantedBug::AdmissionConfirmsNothing | PlantedBug::ClosedTakenForRejected => {
                 with("bad_network,recovery")
             }
+            PlantedBug::ExpiredKeyKeepsQuota => with("prefix_quotas"),
+            PlantedBug::AuthorOfEarlierWrite => with("users"),
             PlantedBug::LeadershipIdIgnored => with("revert"),
             PlantedBug::FounderIgnoresCaller => with("wipe"),
             PlantedBug::FoundersNotCompared => with("member_list,reordered_lists"),

@@ -34,6 +34,7 @@ enum Response {
     Granted { id: u64, ttl_ms: u64 },
     Revoked(Revision),
     NoLease,
+    QuotaExceeded(String),
 }
 
 impl EtcdWrite {
@@ -95,6 +96,9 @@ impl Response {
                 (*id, *ttl_ms) == (lease.id.number(), lease.ttl_ms)
             }
             (Response::NoLease, Outcome::NoLease(_)) => true,
+            (Response::QuotaExceeded(message), Outcome::QuotaExceeded(exceeded)) => {
+                message.ends_with(&exceeded.to_string())
+            }
             _ => false,
         }
     }
@@ -110,6 +114,12 @@ impl Workload {
         let response = match self.send_write(node, write).await {
             Ok(response) => response,
             Err(status) if status.code == code::NOT_FOUND => Response::NoLease,
+            Err(status)
+                if status.code == code::FAILED_PRECONDITION
+                    && status.message.contains("quota exceeded") =>
+            {
+                Response::QuotaExceeded(status.message)
+            }
             Err(status) => {
                 self.recover(&status).await;
                 return Err(failure(status.is_refusal(), status));

@@ -161,7 +161,11 @@ impl Workload {
                     .iter()
                     .rfind(|it| it.revision <= revision && it.key.as_bytes() == key.as_bytes());
                 let retained = last.filter(|it| it.record.is_some() || Some(it.revision) > oldest);
-                let version = |it: &Change| json!({"kind": expected::kind_name(it.kind), "revision": it.revision});
+                let version = |Change { kind, revision, authorship, .. }: &Change| {
+                    let (kind, time_ms, user) =
+                        (expected::kind_name(*kind), authorship.time_ms, &authorship.user);
+                    json!({"kind": kind, "revision": revision, "time_ms": time_ms, "user": user})
+                };
                 json!({"items": Value::from_iter(retained.map(version))})
             }
             Query::Pages { prefix, contains, reverse, keys_only } => {

@@ -107,10 +107,12 @@ impl Workload {
     }
 }
 
-fn event(Change { revision, key, kind, record, previous }: &Change) -> Value {
+fn event(Change { revision, key, kind, record, previous, authorship }: &Change) -> Value {
     let mut event = match record {
         Some(record) => expected::item(key.as_bytes(), record, false),
-        None => json!({"key": key.to_string(), "mod_revision": revision}),
+        None => {
+            json!({"key": key.to_string(), "mod_revision": revision, "time_ms": authorship.time_ms, "user": authorship.user})
+        }
     };
     event["event"] = expected::kind_name(*kind).into();
     event["previous"] = previous.as_ref().map(|record| expected::record(record, false)).into();

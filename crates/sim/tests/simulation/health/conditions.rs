@@ -60,6 +60,7 @@ pub enum Condition {
         percent: u64,
     },
     SmallQuotaOnFollower,
+    QuotaOnFollowerOnly,
     Alarmed(AlarmKind),
     Corrupt,
     BackupOn(Names),
@@ -199,8 +200,13 @@ impl Site {
             QuotaUsed { percent } => {
                 let used_bytes = world.metrics("n1").unwrap().db_live_bytes.get();
                 world.set_quota("n1", used_bytes * 100 / percent);
+                ["n2", "n3"].into_iter().for_each(|name| world.set_quota(name, 1 << 30));
             }
-            SmallQuotaOnFollower => world.set_quota("n3", 1),
+            SmallQuotaOnFollower => {
+                ["n1", "n2"].into_iter().for_each(|name| world.set_quota(name, 1 << 30));
+                world.set_quota("n3", 1);
+            }
+            QuotaOnFollowerOnly => world.set_quota("n3", 1),
             Alarmed(kind) => {
                 let alarm = Operation::SetAlarm { alarm: Alarm { kind, node_id: 0 }, is_on: true };
                 clients::write(world, "n1", alarm, None).await.unwrap();

@@ -7,13 +7,15 @@
 //! A signed token that is *extended* gets an entry of its own, which outlives its signing key. It has the `number` of that
 //! key, so that revoking the key still finds it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{
     Access, AccessChange, AccessRefusal, AccessRules, MAX_TOKENS_OF_USER, Token, TokenHash,
 };
-use crate::types::MAX_NODE_NAME_BYTES;
+use crate::types::{MAX_NODE_NAME_BYTES, is_within_share};
 
 /// The maximum number of non-expiring tokens per user. They do not count toward [`MAX_TOKENS_OF_USER`].
 pub const MAX_PERMANENT_TOKENS: usize = 1_024;
@@ -104,7 +106,7 @@ impl AccessChange {
     /// Returns whether the change may take a permission away, and so starts a new epoch.
     pub(super) fn may_revoke(&self) -> bool {
         match self {
-            AccessChange::AddToken { hash, .. } => {
+            AccessChange::AddToken { hash, .. } | AccessChange::AddLabeledToken { hash, .. } => {
                 TokenKind::from_key(hash) == TokenKind::Revocation
             }
             AccessChange::ExtendTokens(_) => false,
@@ -182,15 +184,29 @@ impl Access {
 
     /// Returns how much of [`MAX_EXTENDED_TOKENS`] is used.
     pub fn extended_token_count(&self) -> usize {
-        let entries =
-            self.tokens.iter().filter(|(key, _)| TokenKind::from_key(key) == TokenKind::Extended);
-        entries.map(|(_, token)| weight(token)).sum()
+        self.extended_tokens_by_user().values().sum()
+    }
+
+    fn extended_tokens_by_user(&self) -> BTreeMap<String, usize> {
+        let mut held = BTreeMap::<&str, usize>::new();
+        for (key, token) in &self.tokens {
+            if TokenKind::from_key(key) == TokenKind::Extended {
+                *held.entry(&token.user).or_default() += weight(token);
+            }
+        }
+        held.into_iter().map(|(user, count)| (user.to_owned(), count)).collect()
     }
 
     /// Extends the tokens that have not been revoked and have room, and purges the entries that have expired.
-    pub(super) fn extend_tokens(&mut self, extensions: &[TokenExtension], now_ms: u64) {
+    pub(super) fn extend_tokens(
+        &mut self,
+        extensions: &[TokenExtension],
+        now_ms: u64,
+        rules: &AccessRules,
+    ) {
         let free = MAX_ENTRIES.saturating_sub(self.tokens.values().map(weight).sum());
         let mut room = free.min(MAX_EXTENDED_TOKENS.saturating_sub(self.extended_token_count()));
+        let mut held = self.extended_tokens_by_user();
         for &TokenExtension { key, signing_key, expires_at_ms } in extensions {
             if let Some(entry) = self.tokens.get_mut(&key) {
                 entry.expires_at_ms = entry.expires_at_ms.max(expires_at_ms);
@@ -198,6 +214,14 @@ impl Access {
                 && !self.tokens.contains_key(&TokenKind::Revocation.tag(key))
                 && room > 0
             {
+                let held = held.entry(signer.user.clone()).or_default();
+                if rules.shares_extended_tokens
+                    && !is_within_share(*held as u64, room as u64)
+                    && !self.permissions_of(&signer.user).is_some_and(|it| it.is_admin)
+                {
+                    continue;
+                }
+                *held += weight(signer);
                 room = room.saturating_sub(weight(signer));
                 self.tokens.insert(key, Token { expires_at_ms, ..signer.clone() });
             }
@@ -286,6 +310,25 @@ mod tests {
         assert_eq!((access.epoch, access.tokens.len()), (0, 1));
         assert_eq!(extend(&mut access, 400, 200), Some(300));
         assert_eq!(extend(&mut access, 300 + EXTENSION_GRACE_MS, 200), None);
+    }
+
+    #[test]
+    fn one_user_leaves_room_for_the_extended_tokens_of_others() {
+        let mut access = with_ada();
+        let mut extend_many = |user: &str, count: usize| {
+            let signing_key = TokenKind::SigningKey.key(user.as_bytes());
+            let signer = Token { user: user.to_owned(), expires_at_ms: 9, number: 1 };
+            access.tokens.insert(signing_key, signer);
+            let extensions = Vec::from_iter((0..count).map(|number| {
+                let key = TokenKind::Extended.key(format!("{user} {number}").as_bytes());
+                TokenExtension { key, signing_key, expires_at_ms: 9 }
+            }));
+            access.extend_tokens(&extensions, 0, &AccessRules::CURRENT);
+            access.extended_tokens_by_user().get(user).copied()
+        };
+        assert_eq!(extend_many("flood", MAX_EXTENDED_TOKENS), Some(116_509));
+        assert_eq!(extend_many("quiet", 1_000), Some(1_000));
+        assert_eq!(extend_many("ada", 20_000), Some(MAX_EXTENDED_TOKENS - 117_509));
     }
 
     #[test]

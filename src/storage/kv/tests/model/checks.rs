@@ -20,6 +20,7 @@ impl Model {
             collect_records(state.records(&KeyRange::default(), false, false)),
             *self.current()
         );
+        assert_eq!(BTreeMap::from_iter(state.quotas().unwrap()), self.quotas);
         self.check_sizes(state);
     }
 
@@ -84,7 +85,12 @@ impl Model {
         let changes =
             self.retained.iter().filter(is_relevant).filter(|it| it.revision > self.oldest);
         let mut expected: Vec<Version> = changes
-            .map(|it| Version { revision: it.revision, kind: it.kind, record: it.record.clone() })
+            .map(|it| Version {
+                revision: it.revision,
+                kind: it.kind,
+                record: it.record.clone(),
+                authorship: it.authorship.clone(),
+            })
             .collect();
         let before = self.states[self.oldest as usize].get(key.as_bytes());
         expected.splice(
@@ -93,6 +99,7 @@ impl Model {
                 revision: record.mod_revision,
                 kind: ChangeKind::Put,
                 record: Some(record.clone()),
+                authorship: record.authorship.clone(),
             }),
         );
         expected.reverse();

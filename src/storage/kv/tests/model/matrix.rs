@@ -26,8 +26,8 @@ fn all_writes() -> Vec<Operation> {
             create_revision: 2,
             mod_revision: 2,
             version: 1,
-            end: Expiry::Never,
             value: "3".into(),
+            ..Record::default()
         },
         value: "new".into(),
         increment: Increment::by(-1),

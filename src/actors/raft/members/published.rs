@@ -1,4 +1,4 @@
-//! Publication of this member's etcd client URL to the replicated state, whenever the stored one differs.
+//! Publication of this member's etcd client URL and quota to the replicated state, whenever the stored ones differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::admin::Admin;
 use crate::actors::messages::{Origin, RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::write;
-use crate::types::{MemberAttributes, NodeId, Operation};
+use crate::types::{MemberAttributes, NodeId, Operation, since};
 
 /// The timeout for catching up, and again for the write. A failure is retried at the next tick.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,15 +24,34 @@ impl Context {
 }
 
 impl Admin {
-    /// Publishes `url` if it differs from the replicated value. The comparison reads only memory.
     pub(crate) async fn publish_etcd_url(&self, url: Option<&String>) {
         let (context, node_id) = (self.context(), self.context().own_id());
         let is_published = || context.etcd.borrow().urls.get(&node_id) == url;
+        self.publish(is_published, || Operation::EtcdUrl { node_id, url: url.cloned() }).await;
+    }
+
+    pub(crate) async fn publish_quota(&self) {
+        let (context, node_id) = (self.context(), self.context().own_id());
+        let bytes = context.space.quota.setting_bytes();
+        let is_published = || {
+            let table = context.reader.snapshot().member_quotas();
+            table.ok().is_none_or(|it| it.get(&node_id).copied().unwrap_or_default() == bytes)
+        };
+        if context.level() >= since::QUOTAS {
+            self.publish(is_published, || Operation::SetMemberQuota { node_id, bytes }).await;
+        }
+    }
+
+    async fn publish(
+        &self,
+        is_published: impl Fn() -> bool,
+        operation: impl FnOnce() -> Operation,
+    ) {
         if is_published() {
             return;
         }
-        let membership = context.members();
-        let is_member = membership.members.iter().any(|member| member.node_id == node_id);
+        let (context, membership) = (self.context(), self.context().members());
+        let is_member = membership.members.iter().any(|it| it.node_id == context.own_id());
         if membership.leader.is_none() || !is_member {
             return;
         }
@@ -40,10 +59,9 @@ impl Admin {
         if self.catch_up(Instant::now() + PUBLISH_TIMEOUT).await.is_err() || is_published() {
             return;
         }
-        let operation = Operation::EtcdUrl { node_id, url: url.cloned() };
-        let request = Write::internal(operation, PUBLISH_TIMEOUT, true);
+        let request = Write::internal(operation(), PUBLISH_TIMEOUT, true);
         if let Err(error) = write(context, Origin::default(), &request).await {
-            log::debug!("failed to publish this node's etcd client URL, will retry: {error}");
+            log::debug!("failed to publish a setting of this node, will retry: {error}");
         }
     }
 }
