@@ -262,7 +262,10 @@ mod tests {
     #[test]
     fn commands_and_their_options_are_offered() {
         assert_eq!(suggestions("st"), ["status", "standalone"]);
-        assert_eq!(suggestions("help t"), ["touch", "ttl", "txn", "transfer", "token", "top"]);
+        assert_eq!(
+            suggestions("help t"),
+            ["touch", "ttl", "txn", "transfer", "token", "team", "top"]
+        );
         assert_eq!(suggestions("get k --m"), ["--meta"]);
         assert_eq!(suggestions("ls --start a --o"), ["--output"]);
         assert_eq!(suggestions("get k -o j"), ["json"]);

@@ -54,7 +54,8 @@ async fn txn_through_follower_has_one_revision_on_every_node() {
         assert_eq!(node.get("/kv/b").await.body, b"\x00\xff");
         assert_eq!(node.get("/kv/a?revision=2").await.text(), "1");
         let history = node.get("/kv?key=tmp/1&history=true").await.json();
-        assert_eq!(history["items"][0], json!({ "kind": "delete", "revision": 4 }));
+        let newest = &history["items"][0];
+        assert!(newest["kind"] == "delete" && newest["revision"] == 4, "{history}");
     }
     let value = Operand::Value(b"\x00\xff"[..].into());
     let compare = vec![Compare { key: key("b"), is: Relation::Equal, to: value }];

@@ -37,6 +37,11 @@ impl ShellUser {
         output
     }
 
+    async fn new_token(&self, node: &Node, user: &str) -> String {
+        let output = self.run_ok(node, &format!("token new {user}")).await;
+        output.lines().next().unwrap().to_owned()
+    }
+
     fn write_file(&self, name: &str, text: &str) {
         std::fs::write(self.home.path().join(name), text).unwrap();
     }
@@ -144,8 +149,8 @@ async fn roles_apply_on_every_node_until_user_is_removed() {
         .args(["-sN", "-u", "bob:battery staple"])
         .arg(format!("{}/watch?prefix=app/", three.url()));
     let watch_task = tokio::spawn(run(watch));
-    let token = ada.run_ok(one, "token new ada").await;
-    let admin = ["-sH", &format!("Authorization: Bearer {}", token.trim())];
+    let token = ada.new_token(one, "ada").await;
+    let admin = ["-sH", &format!("Authorization: Bearer {token}")];
     until("the watch to begin", async || {
         let mut metrics = Command::new("curl");
         metrics.args(admin).arg(format!("{}/metrics", three.url()));
@@ -170,8 +175,7 @@ async fn rate_limit_applies_until_removed() {
     ada.run_ok(&node, "user add ada --admin").await;
     ada.run_ok(&node, "user rate ada --per-second 1").await;
     assert!(ada.run_ok(&node, "user list").await.contains("1/s"));
-    let auth_header =
-        format!("Authorization: Bearer {}", ada.run_ok(&node, "token new ada").await.trim());
+    let auth_header = format!("Authorization: Bearer {}", ada.new_token(&node, "ada").await);
     let get = async || curl(&node, &["-H", &auth_header], "/kv/k").await;
     until("a refusal", async || (get().await == "429").then_some(())).await;
     // The shell waits out the rate limit.

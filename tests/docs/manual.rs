@@ -10,6 +10,7 @@ use conure_base::config::{Cli, Config};
 use conure_base::memory::MemoryPlan;
 use conure_storage::storage::versions::{self, Versions};
 use conuredb::metrics::Metrics;
+use conuredb::types::{QuotaLimits, QuotaUse};
 use settings::WITHOUT_DEFAULT;
 
 use super::settings;
@@ -101,7 +102,11 @@ fn registered_metrics() -> BTreeSet<String> {
     metrics.peers.set_full_peers([(2, "node2".to_owned())].into());
     metrics.peers.set_replica_lag("node2", Duration::ZERO);
     metrics.peers.set_replica_clock_offset("node2", 0);
-    let text = metrics.encode().expect("writing to a string cannot fail");
+    metrics.users.with("ada", |_| ());
+    let limits = QuotaLimits { bytes: None, keys: Some(1) };
+    let quotas = vec![QuotaUse { prefix: "a".into(), limits, bytes: 0, keys: 0 }];
+    let tenants = Some(metrics.users.series_with(quotas.into()));
+    let text = metrics.encode_with(tenants).expect("writing to a string cannot fail");
     let metadata = |kind: &str| -> BTreeMap<String, String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(kind));
         lines.filter_map(|line| line.split_once(' ')).map(|(a, b)| (a.into(), b.into())).collect()

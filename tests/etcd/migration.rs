@@ -34,7 +34,7 @@ async fn restore(temp_dir: &TempDir, name: &str) -> (i32, String) {
     run(temp_dir, &["restore", "--data-dir=data", "--no-users", "--from-etcd", name]).await
 }
 
-async fn run(temp_dir: &TempDir, arguments: &[&str]) -> (i32, String) {
+pub async fn run(temp_dir: &TempDir, arguments: &[&str]) -> (i32, String) {
     let mut command = clean_command(Path::new(env!("CARGO_BIN_EXE_conure-db")));
     command.current_dir(temp_dir.path()).args(arguments);
     let output = tokio::task::spawn_blocking(move || command.output()).await;

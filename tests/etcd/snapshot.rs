@@ -92,6 +92,26 @@ async fn snapshot_reports_remaining_bytes_and_ends_with_checksum() {
 }
 
 #[tokio::test]
+#[cfg(not(feature = "rocksdb"))]
+async fn snapshot_carries_the_quotas() {
+    use crate::etcd::{migration::run, node::http_client, server};
+
+    let (node, temp_dir) = (start_node("node1", &[]).await, tempfile::tempdir().unwrap());
+    http_client(&node).set_quota(b"a", None, Some(1)).await.unwrap();
+    let mut client = grpc_client(&node).await;
+    client.put(put("a1", "1")).await;
+    let file = Vec::from_iter(collect_chunks(&mut client).await.into_iter().flat_map(|it| it.blob));
+    std::fs::write(temp_dir.path().join("file"), file).unwrap();
+    let (status, output) =
+        run(&temp_dir, &["restore", "--data-dir=data", "--from-etcd=file"]).await;
+    assert_eq!(status, 0, "{output}");
+    let mut copy = server::node("node1", &[]).with_data_dir(&temp_dir.path().join("data"));
+    copy.start().await.unwrap();
+    let (_, message) = code_and_message(grpc_client(&copy).await.try_put(put("a2", "1")).await);
+    assert!(message.contains("1 of 1 keys"), "{message}");
+}
+
+#[tokio::test]
 async fn snapshot_requires_backup_permission() {
     let node = start_node("node1", &[]).await;
     let ada = Admin::create(&node).await;

@@ -89,7 +89,7 @@ pub struct TenantSeries {
 impl Collector for TenantSeries {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let encoder = &mut encoder;
-        let users = || self.users.iter().map(|(name, counters)| (escape_label(name), counters));
+        let users = || self.users.iter().map(|(name, counters)| (name.to_string(), counters));
         let requests = users().map(|(name, it)| ([("user", name)], &it.requests));
         encode_family(encoder, "conuredb_user_requests", "Requests, by user", requests)?;
         let bytes = users().map(|(name, it)| ([("user", name)], &it.bytes));
@@ -105,7 +105,7 @@ impl Collector for TenantSeries {
 
         let (mut uses, mut limits) = (Vec::new(), Vec::new());
         for quota in self.quotas.iter() {
-            let prefix = escape_label(&quota.prefix.escape_ascii().to_string());
+            let prefix = quota.prefix.escape_ascii().to_string();
             for (resource, used, limit) in quota.limited() {
                 let resource = <&str>::from(resource).to_owned();
                 let labels = [("prefix", prefix.clone()), ("resource", resource)];
@@ -122,11 +122,6 @@ impl Collector for TenantSeries {
         }
         Ok(())
     }
-}
-
-/// Escapes a label's value, which the encoder writes as it is.
-fn escape_label(text: &str) -> String {
-    text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 #[cfg(test)]

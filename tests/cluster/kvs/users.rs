@@ -89,8 +89,9 @@ async fn three_nodes_with_users_and_tls_survive_a_partition() {
     links.send_replace(false);
     expect(1, "doctor", "Degraded: 1 of 3").await;
     // The token of a login on one side is valid on the other.
-    let token = expect(1, "token new bob", "conure_").await;
-    let as_bob = |line: &str| format!("CONURE_TOKEN={} {line}", token.trim());
+    let output = expect(1, "token new bob", "conure_").await;
+    let token = output.lines().next().unwrap();
+    let as_bob = |line: &str| format!("CONURE_TOKEN={token} {line}");
     expect(1, &as_bob("put shop/color red"), "OK").await;
     expect(3, &as_bob("put shop/color blue"), "OK").await;
     expect(3, &as_bob("put other 1"), "403 forbidden").await;
@@ -109,9 +110,10 @@ async fn three_nodes_with_users_and_tls_survive_a_partition() {
     }
     expect(3, "doctor", "Healthy: 3 of 3").await;
 
-    let token = expect(1, "token new bob", "conure_").await;
+    let output = expect(1, "token new bob", "conure_").await;
+    let token = output.lines().next().unwrap();
     nodes.kill(1);
-    let line = format!("CONURE_TOKEN={} {tls} whoami", token.trim());
+    let line = format!("CONURE_TOKEN={token} {tls} whoami");
     assert_eq!(shell_at(&dir, &urls.join(","), &line).await, "bob: shop\n");
     expect(2, "login bob --password-file password", "in as bob").await;
     assert!(fs::read_to_string(dir.join("users.yaml")).unwrap().starts_with(ROLES));

@@ -66,6 +66,29 @@ impl Process {
 }
 
 #[tokio::test]
+async fn open_metrics_name_users_only_to_a_monitor() {
+    let (mut process, metrics) = (Process::with_root_password("a"), free_address());
+    process.spawn(&format!("--listen-metrics-urls=http://{metrics}"));
+    process.ready().await;
+    let token = process.log_in("root", PASSWORD).await.unwrap();
+    assert_eq!(process.read_status(&token).await, 200);
+    for address in [&process.client, &metrics] {
+        let scrape = async |token: Option<&str>| {
+            let request =
+                conure_harness::http().build().unwrap().get(format!("http://{address}/metrics"));
+            let request =
+                token.iter().fold(request, |it, token| it.header("authorization", *token));
+            let text = request.send().await.unwrap().text().await.unwrap();
+            assert!(text.contains("etcd_server_has_leader"), "{text}");
+            text.contains(r#"conuredb_user_requests_total{user="root"}"#)
+        };
+        let is_named = async || scrape(Some(&token)).await.then_some(());
+        until("the series of root", DEFAULT_TIMEOUT, is_named).await.unwrap();
+        assert!(!scrape(None).await && !scrape(Some("wrong")).await);
+    }
+}
+
+#[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_with_a_root_password_never_serves_without_a_login() {
     let mut all = ["a", "b"].map(Process::with_root_password);

@@ -125,7 +125,7 @@ impl Fake {
             compacting: false,
             compactions: 2,
             oldest_revision: 4,
-            level: 7,
+            level: 14,
         };
         Arc::new(Fake {
             store: Mutex::default(),

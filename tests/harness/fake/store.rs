@@ -75,6 +75,7 @@ impl Store {
             Operation::PutKeepingExpiry { .. } | Operation::TxnKeepingExpiry { .. } => {
                 unreachable!("ttl=keep is tested on real nodes")
             }
+            Operation::SetQuota { .. } => Outcome::None,
             Operation::Expire
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
@@ -83,7 +84,6 @@ impl Store {
             | Operation::ClockBound { .. }
             | Operation::DecideRecovery { .. }
             | Operation::RecordFork { .. }
-            | Operation::SetQuota { .. }
             | Operation::SetMemberQuota { .. }
             | Operation::RecordTokenUse { .. }
             | Operation::ClockStep { .. }

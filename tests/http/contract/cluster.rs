@@ -18,7 +18,7 @@ async fn status_config_and_stats_match_contract() {
             "cluster_id": "00000000000000000000000000000abc",
             "version": env!("CARGO_PKG_VERSION"), "db_bytes": 4096, "db_bytes_live": 2048,
             "compacting": false, "compactions": 2, "oldest_revision": 4,
-            "protocol_level": 7, "open": false,
+            "protocol_level": 14, "open": false,
         })
     );
     let member_json = |id, port: u16, suffrage| {

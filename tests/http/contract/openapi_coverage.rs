@@ -35,6 +35,8 @@ impl TestRequest {
             "clusterTop" => ("/cluster/top?duration=100ms", None),
             "watch" => ("/watch?key=k", None),
             "pastKeys" => ("/backups/keys?revision=2", None),
+            "setQuota" => ("/quotas?prefix=k&max_keys=1", Some("")),
+            "removeQuota" => ("/quotas?prefix=k", None),
             "login" => ("/login", Some(r#"{"user":"ada"}"#)),
             "changeAccess" => {
                 (path, Some(r#"{"set_user":{"name":"eve","password":"open sesame"}}"#))

@@ -153,3 +153,10 @@ pub fn revision(reply: &Reply) -> u64 {
         reply.header("x-conure-revision").unwrap_or_else(|| panic!("no revision: {reply:?}"));
     header.parse().unwrap()
 }
+
+/// Removes the `time_ms` of a version, which must have one.
+pub fn without_time(mut version: serde_json::Value) -> serde_json::Value {
+    let time = version.as_object_mut().unwrap().remove("time_ms");
+    assert!(time.is_some_and(|time| time.is_u64()), "{version}");
+    version
+}

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::harness::process::until;
 use crate::http::manual::cases;
-use crate::http::manual::fixture::{Fixture, revision};
+use crate::http::manual::fixture::{Fixture, revision, without_time};
 
 // Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
@@ -117,7 +117,7 @@ async fn json_responses_include_metadata(fixture: &Fixture) {
     let record = json!({
         "key": "json", "value": "v2", "mod_revision": second, "create_revision": first, "version": 2
     });
-    assert_eq!(fixture.get_json("/kv/json").await, record);
+    assert_eq!(without_time(fixture.get_json("/kv/json").await), record);
     fixture.send("PUT", "/kv/json%ff", &[], Some(b"\xff")).await;
     let record = fixture.get_json("/kv/json%ff").await;
     assert_eq!(

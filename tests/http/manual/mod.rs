@@ -128,6 +128,11 @@ const COVERED_ELSEWHERE: &[(&str, &str)] = &[
         "tests/http/contract/openapi_coverage.rs, clients/conformance/test_exposure.py",
     ),
     ("| 403 | `forbidden` |", "tests/http/contract/authorization.rs, tests/cluster/users.rs"),
+    ("| `at=TIME` |", "tests/cluster/teams/authorship.rs: reads_take_a_time_exactly"),
+    ("| `PUT /quotas?", "tests/cluster/teams/quotas.rs"),
+    ("| `DELETE /quotas?", "tests/cluster/teams/quotas.rs"),
+    ("| `GET /quotas` |", "tests/cluster/teams.rs"),
+    ("| 409 | `quota_exceeded` |", "tests/cluster/teams/quotas.rs"),
     ("| 403 | `read_only` |", "tests/cluster/kvs/requests.rs"),
     (
         "| 507 | `storage_full` |",

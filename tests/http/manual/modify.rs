@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::http::manual::cases;
-use crate::http::manual::fixture::{Fixture, revision};
+use crate::http::manual::fixture::{Fixture, revision, without_time};
 
 cases! {
     "| 412 | `out_of_bounds` |" => add_stays_within_its_bounds,
@@ -121,7 +121,7 @@ async fn copy_and_rename_are_conditional(fixture: &Fixture) {
     rename(written - 1).await.assert_problem(412, "condition_failed");
     let renamed = revision(&rename(written).await);
     assert_eq!(
-        fixture.get_json("/kv/copy/a?history").await["items"][0],
+        without_time(fixture.get_json("/kv/copy/a?history").await["items"][0].take()),
         json!({ "kind": "delete", "revision": renamed })
     );
     let items = &fixture.get_json("/kv?prefix=copy/").await["items"];

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::harness::process::until;
 use crate::harness::raw_http::{Client, request};
 use crate::http::manual::cases;
-use crate::http::manual::fixture::{Fixture, MAX_WATCHERS, revision};
+use crate::http::manual::fixture::{Fixture, MAX_WATCHERS, revision, without_time};
 
 // Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
@@ -80,11 +80,11 @@ async fn watch_starts_at_past_revision(fixture: &Fixture) {
     let expected = json!({
         "key": "watch/from", "value": "2", "mod_revision": second, "create_revision": first, "version": 2
     });
-    assert_eq!((kind.as_str(), data), ("put", expected));
+    assert_eq!((kind.as_str(), without_time(data)), ("put", expected));
     let third = revision(&fixture.delete("/kv/watch/from").await);
     let (kind, data, _) = event(&mut client).await;
     assert_eq!(kind, "delete");
-    assert_eq!(data, json!({ "key": "watch/from", "mod_revision": third }));
+    assert_eq!(without_time(data), json!({ "key": "watch/from", "mod_revision": third }));
 }
 
 async fn prev_includes_previous_value(fixture: &Fixture) {

@@ -54,7 +54,7 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
     (QuotaUsed { percent: 90 }, Degraded, Some(1), "quota_near n1, quota_mismatch n1"),
     (QuotaUsed { percent: 150 }, Unavailable, Some(0), "quota_reached n1, quota_mismatch n1"),
     (SmallQuotaOnFollower, Degraded, Some(0), "quota_reached n3, quota_mismatch n3"),
-    (QuotaOnFollowerOnly, Unavailable, Some(0), "quota_reached n1, quota_reached n2, quota_reached n3, quota_mismatch n3"),
+    (QuotaOnFollowerOnly, Unavailable, Some(0), "quota_reached n1, quota_mismatch n3"),
     (Alarmed(AlarmKind::NoSpace), Unavailable, Some(0), "alarm"),
     (Alarmed(AlarmKind::Corrupt), Degraded, Some(1), "alarm"),
     (Corrupt, Degraded, Some(0), "corruption n3"),

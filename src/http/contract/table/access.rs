@@ -9,10 +9,11 @@ use crate::http::contract::parameters as p;
 use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Verb};
 use crate::http::error::Code;
 
-/// The errors of a change of users, roles or tokens. They include `Forbidden`, because the required permission depends
-/// on the body, and the errors of a write that fails or has an unknown outcome.
+/// The error of a request whose required permission depends on its body.
+const FORBIDDEN: &[Code] = &[Code::Forbidden];
+
+/// The errors of a change of users, roles, tokens or quotas: those of a write that fails or has an unknown outcome.
 pub(super) const CHANGE_ERRORS: &[Code] = &[
-    Code::Forbidden,
     Code::NotLeader,
     Code::Refused,
     Code::Overloaded,
@@ -44,7 +45,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
                     "The token. It cannot be retrieved again.",
                     &[content(JSON, "LoggedIn")],
                 )],
-                &[COMMON_ERRORS, BODY_ERRORS, CHANGE_ERRORS],
+                &[COMMON_ERRORS, BODY_ERRORS, FORBIDDEN, CHANGE_ERRORS],
             )
         }],
     },
@@ -112,7 +113,7 @@ pub(crate) static RESOURCES: &[Resource] = &[
                     "changeAccess",
                     "Change a user, a role or a token",
                     &[document("The change was applied.", &[OK])],
-                    &[COMMON_ERRORS, BODY_ERRORS, CHANGE_ERRORS],
+                    &[COMMON_ERRORS, BODY_ERRORS, FORBIDDEN, CHANGE_ERRORS],
                 )
             },
         ],

@@ -118,6 +118,8 @@ proptest! {
             let expected = Vec::from_iter(entries.iter().map(|entry| model.apply(entry)));
             prop_assert_eq!(driver.kv.apply(entries.to_vec()).unwrap(), expected);
         }
-        model.check_current(&driver.snapshot());
+        let records = driver.snapshot().records(&KeyRange::default(), false, false);
+        let records = records.map(Result::unwrap).map(|(key, it)| (key.as_bytes().to_vec(), it));
+        prop_assert!(records.eq(model.current().clone()));
     }
 }

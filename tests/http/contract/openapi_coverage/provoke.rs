@@ -8,7 +8,10 @@ use conure_node::actors::messages::RequestError;
 use conuredb::api::access::Role;
 use conuredb::env::{Locality, Machine};
 use conuredb::http::HttpOptions;
-use conuredb::types::{LeaseId, LeaseLimit, ModifyRefusal, NotOwner, Outcome};
+use conuredb::types::{
+    LeaseId, LeaseLimit, ModifyRefusal, NotOwner, Outcome, QuotaExceeded, QuotaRefusal,
+    QuotaResource,
+};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +30,10 @@ impl Machine for RemoteClients {
 pub async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
     if id == "backups" && ["not_ready", "refused"].contains(&code) {
         // Only a location causes these, and the fake node has none.
+        return None;
+    }
+    if (id, code) == ("access", "storage_failed") {
+        // The fake node reads no details of tokens.
         return None;
     }
     let is_relayed = crate::http::contract::relay::PATHS.contains(&&*valid.target);
@@ -74,6 +81,16 @@ pub async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply>
         "lease_limit" => {
             let server = populated_server().await;
             server.fake.respond_with(Outcome::LeaseLimit(LeaseLimit::Leases));
+            return Some(valid.send(&server).await);
+        }
+        "quota_exceeded" | "not_found" => {
+            let (server, resource) = (populated_server().await, QuotaResource::Keys);
+            let exceeded =
+                QuotaExceeded { prefix: "k".into(), resource, used: 1, limit: 1, growth: 1 };
+            server.fake.respond_with(match code {
+                "not_found" => Outcome::QuotaRefused(QuotaRefusal::NotFound),
+                _ => Outcome::QuotaExceeded(exceeded.into()),
+            });
             return Some(valid.send(&server).await);
         }
         // `node_error_for` covers this code for most operations. The rest send only messages that the node cannot
