@@ -218,7 +218,9 @@ db.close();
     old = {"key": "é", "value": "text", "revision": "2", "createRevision": "2", "version": 1}
     new = {**old, "value": {"base64": "/w=="}, "revision": "3", "version": 2}
     output, _ = run("json.mjs", program, "node")
-    assert json.loads(output) == [{"items": [new], "next": None}, {**new, "kind": "put", "previous": old}]
+    page, change = json.loads(output)
+    assert page["items"][0].pop("timeMs") == change.pop("timeMs") >= change["previous"].pop("timeMs")
+    assert [page, change] == [{"items": [new], "next": None}, {**new, "kind": "put", "previous": old}]
 
 
 @pytest.mark.long

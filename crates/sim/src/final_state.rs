@@ -63,7 +63,8 @@ async fn is_within_retention(operator: &Operator) -> Option<bool> {
     let exceeds_retention = state.needs_trimming(state.clock_ms()).ok()?;
     let settings = operator.settings(&leader);
     // A quota and a small disk lower the limit on bytes.
-    let may_be_lower = settings.quota_bytes > 0 || settings.disk_bytes.is_some();
+    let may_be_lower =
+        world.metrics(&leader)?.quota_bytes.get() > 0 || settings.disk_bytes.is_some();
     let is_in_effect = effective == settings.retention
         || may_be_lower && effective.bytes < settings.retention.bytes;
     Some(is_in_effect && !exceeds_retention)

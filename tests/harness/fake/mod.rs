@@ -278,6 +278,10 @@ impl Handler<Write> for Node {
     fn handle(&mut self, write: Write, _: &mut Self::Context) -> Self::Result {
         let fake = self.0.clone();
         Box::pin(async move {
+            // This arrives at any time after a request, so tests must not see it.
+            if let Operation::RecordTokenUse { .. } = write.operation {
+                return Ok(Outcome::None);
+            }
             fake.writes.lock().unwrap().push(write.clone());
             fake.admit().await?;
             if let Some(rules) = fake.access_after_write.lock().unwrap().take() {

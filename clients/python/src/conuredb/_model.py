@@ -45,7 +45,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Event(Item):
-    """A change of a key. Unless it is a put, only `key`, `revision`, `time_ms`, `user` and `previous` are meaningful."""
+    """A change of a key. Unless it is a put, only `key`, `revision`, `time_ms`, `user` and `previous` are set."""
 
     kind: Literal["put", "delete", "expire"] = "put"
     previous: Item | None = None

@@ -36,6 +36,10 @@ pub async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply>
         // The fake node reads no details of tokens.
         return None;
     }
+    if (id, code) == ("quotas", "forbidden") {
+        // Only a revocation during the request causes this.
+        return None;
+    }
     let is_relayed = crate::http::contract::relay::PATHS.contains(&&*valid.target);
     if is_relayed && ["unknown_node", "node_unreachable", "not_ready"].contains(&code) {
         return Some(
