@@ -94,8 +94,8 @@ def test_securing_and_a_slow_cluster(network):
 
 def test_sharing(machines):
     operator, _, _ = machines
-    for block in blocks("sharing"):
-        operator.check(block)
+    for line in "".join(blocks("sharing")).splitlines():
+        operator.check(line)
 
 
 @pytest.mark.long

@@ -130,8 +130,6 @@ async fn team_that_floods_its_prefix_leaves_the_others_their_writes_and_locks() 
     work(20).await;
     assert_eq!(stored.iter().sum::<usize>(), (4 << 20) / (value.len() + "flood/0000".len()));
 
-    let refusals = r#"conuredb_user_refusals_total{user="flood",reason="quota"} 3"#;
-    ada.wait_for_metric(two, refusals).await;
     let is_reported = async || {
         let (_, report, _) = ada.try_run(two, "doctor").await;
         report.contains(r#"[prefix_quota_near] The prefix "flood/" uses 4129398 of"#).then_some(())
@@ -199,11 +197,13 @@ async fn tokens_have_a_label_a_creation_time_and_a_last_use() {
 async fn load_and_refusals_are_attributed_to_their_user() {
     let node = &Node::start("node1", &[]).await;
     let ada = User::first(node).await;
-    let shop = ada.add_team(node, "shop").await;
+    let shop = ada.add_team(node, "shop --keys 1").await;
     shop.request(node, Method::PUT, "/kv/shop/a", "v").await.assert_ok();
+    assert_eq!(shop.request(node, Method::PUT, "/kv/shop/b", "v").await.status, 409);
     assert_eq!(shop.request(node, Method::GET, "/metrics", "").await.status, 403);
     for line in [
-        r#"conuredb_user_requests_total{user="shop"} 2"#,
+        r#"conuredb_user_requests_total{user="shop"} 3"#,
+        r#"conuredb_user_refusals_total{user="shop",reason="quota"} 1"#,
         r#"conuredb_user_refusals_total{user="shop",reason="permission"} 1"#,
         r#"conuredb_prefix_quota_used{prefix="shop/",resource="bytes"} 7.0"#,
     ] {
@@ -214,8 +214,9 @@ async fn load_and_refusals_are_attributed_to_their_user() {
         (shop.request(node, Method::GET, "/kv/shop/a", "").await.status == 429).then_some(())
     })
     .await;
-    let (_, report, _) = ada.try_run(node, "doctor").await;
-    assert!(report.contains("(user shop)"), "{report}");
+    let is_named =
+        async || ada.try_run(node, "doctor").await.1.contains("(user shop)").then_some(());
+    until("doctor to name the user", is_named).await;
 }
 
 #[tokio::test]

@@ -135,9 +135,8 @@ impl<S: Source> Range<S> {
     }
 
     /// Iterates over the keys only.
-    pub fn keys(mut self) -> impl Iterator<Item = Result<Bytes, StorageError>> {
-        let key = |entry: EntryRef<'_>| ControlFlow::Break(Bytes::copy_from_slice(entry.key));
-        std::iter::from_fn(move || self.visit(key).transpose())
+    pub fn keys(self) -> impl DoubleEndedIterator<Item = Result<Bytes, StorageError>> {
+        Keys(self)
     }
 
     fn walk<T>(
@@ -225,6 +224,27 @@ impl<S: Source> Range<S> {
             self.low.clone_from(&self.high);
             self.source.base().database().failed("read", error)
         })
+    }
+}
+
+/// The keys of a range.
+struct Keys<S: Source>(Range<S>);
+
+fn copy_key(entry: EntryRef<'_>) -> ControlFlow<Bytes> {
+    ControlFlow::Break(Bytes::copy_from_slice(entry.key))
+}
+
+impl<S: Source> Iterator for Keys<S> {
+    type Item = Result<Bytes, StorageError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.visit(copy_key).transpose()
+    }
+}
+
+impl<S: Source> DoubleEndedIterator for Keys<S> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.visit_back(copy_key).transpose()
     }
 }
 

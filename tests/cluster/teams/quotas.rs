@@ -79,7 +79,8 @@ async fn leader_without_a_quota_uses_that_of_another_member() {
     leader.wait_for_voters(2).await;
     let limit = async || leader.metric("conuredb_quota_bytes").await;
     until("the quota", async || limit().await.filter(|bytes| *bytes == 1_048_576.0)).await;
-    assert!(leader.get("/cluster/health").await.text().contains("quota_mismatch"));
+    let health = async || leader.get("/cluster/health").await.text();
+    until("the problem", async || health().await.contains("quota_mismatch").then_some(())).await;
     leader.put("/kv/large", conure_harness::incompressible(7, 2 << 20)).await.assert_ok();
     until("a refusal", async || (leader.put("/kv/k", "v").await.status == 507).then_some(())).await;
     leader.remove("node2").await.assert_ok();

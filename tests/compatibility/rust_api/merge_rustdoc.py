@@ -21,6 +21,7 @@ NOT_IDS = {"crate_id", "span", "attrs"}
 
 # The fields that structs have gained. Programs build these structs with `..Default::default()` (docs/COMPATIBILITY.md).
 ADDED_FIELDS = {
+    "Entry": {"time_ms", "user"},
     "Item": {"time_ms", "user"},
     "Version": {"time_ms", "user"},
     "Record": {"authorship"},
